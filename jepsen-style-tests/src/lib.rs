@@ -7,7 +7,7 @@
 //! - `world`: the hosts, network, disks and clocks, built on turmoil.
 //! - `workload`: the clients. `operator` bootstraps the cluster and does the final reads.
 //! - `kafka`: a simulated Kafka client.
-//! - `nemesis`: injects faults. `atlas` limits corruption to what is recoverable.
+//! - `nemesis`: injects faults. `entry_copies` limits corruption to what is recoverable.
 //! - `history`: requests and responses. `observations` indexes them for the checkers.
 //! - `checkers`: one guarantee per file. `violation` describes a failure.
 //! - `cuts`: crash-consistency tests of one node's storage.
@@ -25,15 +25,15 @@ compile_error!(
      environment RUSTFLAGS (for documentation: RUSTDOCFLAGS) overrides it: unset it"
 );
 
-pub mod atlas;
 pub mod checkers;
 pub mod cuts;
 pub mod determinism;
 pub mod effects;
+pub mod entry_copies;
 pub mod history;
 pub mod kafka;
 pub mod live;
-pub mod live_for;
+pub mod live_cycle;
 pub mod log_lines;
 pub mod nemesis;
 pub mod observations;

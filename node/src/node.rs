@@ -12,8 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use node_raft::peer::Peers;
 use node_replica::bootstrap::ClusterBootstrap;
+use node_replica::cluster_node::NodeContext;
 use node_replica::liveness::Departure;
-use node_replica::member::NodeContext;
 use node_runtime::config::{ListenerConfig, NodeConfig};
 use node_runtime::env::{Disk, Env, Listener};
 use node_runtime::http::Readiness;
@@ -144,32 +144,35 @@ impl Node {
 
     /// The state of each open replica. The simulator compares it with the contents of the disks.
     pub fn probe(&self) -> Vec<node_replica::probe::LiveReplica> {
-        self.bootstrap.member().map(|member| member.probe()).unwrap_or_default()
+        self.bootstrap.cluster_node().map(|cluster_node| cluster_node.probe()).unwrap_or_default()
     }
 
     /// The cluster metadata as applied on this node, or `None` while it belongs to no cluster. The
     /// simulator compares it between nodes.
     pub fn metadata(&self) -> Option<Arc<MetadataState>> {
-        self.bootstrap.member().map(|member| member.metadata())
+        self.bootstrap.cluster_node().map(|cluster_node| cluster_node.metadata())
     }
 
     /// Spawns a task that fails the node once it is removed from the cluster or replaced by another
     /// data directory, because the other nodes no longer know it.
     fn fail_when_removed(&self) {
-        let mut member = self.bootstrap.watch();
+        let mut cluster_node = self.bootstrap.watch();
         let fatal = self.fatal.clone();
         spawn_until(self.stop.clone(), async move {
-            let Ok(member) = member.wait_for(Option::is_some).await.map(|member| member.clone())
+            let Ok(cluster_node) = cluster_node
+                .wait_for(Option::is_some)
+                .await
+                .map(|cluster_node| cluster_node.clone())
             else {
                 return;
             };
-            let Some(member) = member else { return };
-            if member.liveness().departure().await == Departure::Replaced {
+            let Some(cluster_node) = cluster_node else { return };
+            if cluster_node.liveness().departure().await == Departure::Replaced {
                 let reason = format!(
                     "this data directory was replaced: another one has joined as node {} while \
                      it was away. Start the node with that directory, or with an empty one and \
                      --join; keep this one until `quipu cluster health` says healthy",
-                    member.label()
+                    cluster_node.label()
                 );
                 fatal.send_replace(Some(reason));
                 return;
@@ -186,7 +189,9 @@ impl Node {
     /// Whether another node has reported that this node was removed from the cluster. Tells a
     /// removal from other reasons for which [`Node::failed`] resolves.
     pub fn was_removed(&self) -> bool {
-        self.bootstrap.member().is_some_and(|member| member.liveness().is_removed())
+        self.bootstrap
+            .cluster_node()
+            .is_some_and(|cluster_node| cluster_node.liveness().is_removed())
     }
 
     /// Resolves with the reason when the node can't continue: for example a disk write or sync
@@ -205,9 +210,9 @@ impl Node {
     /// [`limits::STOP_WITHIN`].
     pub async fn stop(&self) {
         self.readiness.send_replace(Readiness::NotReady("it is stopping".into()));
-        if let Some(member) = self.bootstrap.member() {
+        if let Some(cluster_node) = self.bootstrap.cluster_node() {
             background::finish(&self.ctx).await;
-            member.hand_over(Instant::now() + limits::STOP_WITHIN / 2).await;
+            cluster_node.hand_over(Instant::now() + limits::STOP_WITHIN / 2).await;
         }
         self.shut_down().await;
     }
@@ -215,8 +220,8 @@ impl Node {
     /// Cancels all tasks, closes all replicas and flushes the log writer's queue. Idempotent.
     async fn shut_down(&self) {
         self.stop.cancel();
-        if let Some(member) = self.bootstrap.member() {
-            member.close().await;
+        if let Some(cluster_node) = self.bootstrap.cluster_node() {
+            cluster_node.close().await;
         }
         self.writer.clone().close().await;
     }

@@ -184,7 +184,7 @@ impl Consumer {
 
     /// Starts reading these partitions, which must not be assigned yet.
     pub(crate) fn add_resolved(&mut self, found: Vec<StartOffset>) {
-        self.share_among(self.assigned.len() + found.len());
+        self.divide_prefetch(self.assigned.len() + found.len());
         let begun: Vec<Assigned> = found.into_iter().map(|found| self.begin(found)).collect();
         self.assigned.extend(begun);
         self.assigned.sort_by(|a, b| a.topic_partition.cmp(&b.topic_partition));
@@ -201,11 +201,11 @@ impl Consumer {
         }
         self.assigned.retain(|assigned| !partitions.contains(&assigned.topic_partition));
         self.turn = 0;
-        self.share_among(self.assigned.len());
+        self.divide_prefetch(self.assigned.len());
     }
 
-    fn share_among(&self, count: usize) {
-        self.limits.among(count, self.config.prefetch_bytes, self.config.fetch_bytes);
+    fn divide_prefetch(&self, count: usize) {
+        self.limits.divide(count, self.config.prefetch_bytes, self.config.fetch_bytes);
         for assigned in &self.assigned {
             assigned.slot.wake_fetcher();
         }

@@ -56,7 +56,7 @@ pub(crate) struct PrefetchLimits {
 impl PrefetchLimits {
     /// Divides `prefetch_bytes` among `count` partitions, with fetches of at most
     /// `fetch_bytes_max`.
-    pub(crate) fn among(&self, count: usize, prefetch_bytes: u32, fetch_bytes_max: u32) {
+    pub(crate) fn divide(&self, count: usize, prefetch_bytes: u32, fetch_bytes_max: u32) {
         let count = u32::try_from(count).unwrap_or(u32::MAX).max(1);
         let share_bytes = (prefetch_bytes / count).max(1);
         self.share_bytes.store(share_bytes, Ordering::Relaxed);

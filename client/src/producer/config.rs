@@ -75,7 +75,7 @@ impl ProducerConfig {
     }
 
     /// How long a batch may be retried after its first attempt.
-    pub(crate) fn repeated_for(&self) -> Duration {
+    pub(crate) fn retry_window(&self) -> Duration {
         self.delivery_timeout.min(DELIVERY_TIMEOUT_MAX)
     }
 
@@ -118,7 +118,7 @@ mod tests {
         assert!(config(DELIVERY_TIMEOUT_MAX + Duration::from_secs(1)).validate().is_err());
         let unlimited = config(Duration::MAX);
         assert_eq!(unlimited.validate(), Ok(()));
-        assert_eq!(unlimited.repeated_for(), DELIVERY_TIMEOUT_MAX);
+        assert_eq!(unlimited.retry_window(), DELIVERY_TIMEOUT_MAX);
         assert!(
             tokio::time::Instant::now().checked_add(unlimited.delivery_timeout_capped()).is_some()
         );

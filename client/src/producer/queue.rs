@@ -55,8 +55,8 @@ pub(crate) struct Queue<P> {
     batches: VecDeque<Batch<P>>,
     /// Number of batches at the front that have a current attempt.
     sent: usize,
-    session: Session,
-    /// Sequence of the next record that is numbered under `session`.
+    producer_id: ProducerIdState,
+    /// Sequence of the next record that is numbered under `producer_id`.
     sequence_next: u32,
     /// The producer id used last.
     id_last: Option<u64>,
@@ -88,7 +88,7 @@ struct Batch<P> {
 
 /// The producer id under which new batches are numbered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Session {
+enum ProducerIdState {
     /// The producer is not idempotent.
     None,
     /// A producer id must be fetched before anything is sent.
@@ -126,12 +126,13 @@ pub(crate) struct Settled<P> {
 impl<P> Queue<P> {
     /// Creates an empty queue. An idempotent queue needs a producer id before it can send.
     pub(crate) fn new(config: QueueConfig) -> Queue<P> {
-        let session = if config.idempotent { Session::Wanted } else { Session::None };
+        let producer_id =
+            if config.idempotent { ProducerIdState::Wanted } else { ProducerIdState::None };
         Queue {
             config,
             batches: VecDeque::new(),
             sent: 0,
-            session,
+            producer_id,
             sequence_next: 0,
             id_last: None,
             failures: 0,
@@ -157,8 +158,9 @@ impl<P> Queue<P> {
     }
 
     /// Whether the queue needs a new producer id, one that it [accepts](Queue::accepts).
-    pub(crate) fn wants_session(&self) -> bool {
-        self.session == Session::Wanted && self.batches.iter().any(|one| one.identity.is_none())
+    pub(crate) fn needs_producer_id(&self) -> bool {
+        self.producer_id == ProducerIdState::Wanted
+            && self.batches.iter().any(|one| one.identity.is_none())
     }
 
     /// Whether the batches to come may be numbered under this producer id.
@@ -167,9 +169,9 @@ impl<P> Queue<P> {
     }
 
     /// Adopts a producer id, if one is needed.
-    pub(crate) fn on_session(&mut self, id: u64, epoch: u16) {
-        if self.session == Session::Wanted && self.accepts(id) {
-            self.session = Session::Given { id, epoch };
+    pub(crate) fn on_producer_id(&mut self, id: u64, epoch: u16) {
+        if self.producer_id == ProducerIdState::Wanted && self.accepts(id) {
+            self.producer_id = ProducerIdState::Given { id, epoch };
             self.sequence_next = 0;
             self.id_last = Some(id);
         }
@@ -184,11 +186,11 @@ impl<P> Queue<P> {
 
     /// Whether `next` has the same producer id as the batches in flight.
     fn follows_those_sent(&self, next: &Batch<P>) -> bool {
-        let id_next = match (next.identity, self.session) {
+        let id_next = match (next.identity, self.producer_id) {
             (Some(identity), _) => Some(identity.id),
-            (None, Session::Given { id, .. }) => Some(id),
-            (None, Session::None) => None,
-            (None, Session::Wanted) => return false,
+            (None, ProducerIdState::Given { id, .. }) => Some(id),
+            (None, ProducerIdState::None) => None,
+            (None, ProducerIdState::Wanted) => return false,
         };
         let first = self.batches.front().filter(|_| self.sent > 0);
         first.is_none_or(|first| first.identity.map(|identity| identity.id) == id_next)
@@ -201,7 +203,7 @@ impl<P> Queue<P> {
         }
         self.not_before = None;
         let batch = self.batches.get_mut(self.sent)?;
-        if let (None, Session::Given { id, epoch }) = (batch.identity, self.session) {
+        if let (None, ProducerIdState::Given { id, epoch }) = (batch.identity, self.producer_id) {
             let sequence_first = self.sequence_next;
             self.sequence_next = sequence_add(sequence_first, batch.record_count);
             batch.identity = Some(ProducerIdentity { id, epoch, sequence_first });
@@ -247,7 +249,7 @@ impl<P> Queue<P> {
             return Vec::new();
         }
         self.last_failure = Some(error.to_string());
-        match self.judge(index, &error) {
+        match self.classify(index, &error) {
             Verdict::SendAgain(from) => {
                 self.take_back(from);
                 self.postpone(&error, now, rng);
@@ -315,8 +317,9 @@ impl<P> Queue<P> {
 
     fn renumber(&mut self, index: usize) {
         let id = self.batches[index].identity.map(|identity| identity.id);
-        if matches!(self.session, Session::Given { id: given, .. } if Some(given) == id) {
-            self.session = Session::Wanted;
+        if matches!(self.producer_id, ProducerIdState::Given { id: given, .. } if Some(given) == id)
+        {
+            self.producer_id = ProducerIdState::Wanted;
         }
         self.forget_numbers(index);
     }
@@ -366,12 +369,13 @@ impl<P> Queue<P> {
         // arrive.
         let nothing_lingers =
             self.batches.range(index..).all(|batch| batch.outcome() == Outcome::Definite);
-        let is_session = matches!(self.session, Session::Given { id, .. } if id == missing.id);
+        let is_current_id =
+            matches!(self.producer_id, ProducerIdState::Given { id, .. } if id == missing.id);
         self.forget_numbers(index);
-        if is_session && outcome == Outcome::Definite && nothing_lingers {
+        if is_current_id && outcome == Outcome::Definite && nothing_lingers {
             self.sequence_next = missing.sequence_first;
-        } else if is_session {
-            self.session = Session::Wanted;
+        } else if is_current_id {
+            self.producer_id = ProducerIdState::Wanted;
         }
     }
 
@@ -429,10 +433,10 @@ impl<P> Batch<P> {
     }
 
     /// Returns when the batch expires. One that may be in the log is retried for at most
-    /// `repeated_for`, because the partition eventually stops recognising duplicates.
-    fn ends_at(&self, repeated_for: Duration) -> Instant {
+    /// `retry_window`, because the partition eventually stops recognising duplicates.
+    fn ends_at(&self, retry_window: Duration) -> Instant {
         let doubtful_since = self.doubtful_since.filter(|_| self.outcome() == Outcome::Unknown);
-        doubtful_since.map_or(self.expires_at, |since| self.expires_at.min(since + repeated_for))
+        doubtful_since.map_or(self.expires_at, |since| self.expires_at.min(since + retry_window))
     }
 
     fn settled(self, result: Result<AppendResponse, ProduceError>) -> Settled<P> {

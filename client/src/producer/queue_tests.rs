@@ -30,7 +30,7 @@ fn queue_of(batches: u64, now: Instant) -> Queue<u64> {
     for number in 1..=batches {
         queue.push(number, 1, now + 100 * SECOND, number);
     }
-    queue.on_session(7, 0);
+    queue.on_producer_id(7, 0);
     queue
 }
 
@@ -76,9 +76,9 @@ fn nothing_is_sent_without_a_producer_id_and_no_more_than_the_window() {
     for number in 1..=3 {
         queue.push(number, 1, now + SECOND, number);
     }
-    assert!(queue.wants_session());
+    assert!(queue.needs_producer_id());
     assert!(!queue.can_send(now));
-    queue.on_session(7, 0);
+    queue.on_producer_id(7, 0);
     assert_eq!(send(&mut queue, 1, now), Some((1, Some(0))));
     assert_eq!(send(&mut queue, 2, now), Some((2, Some(1))));
     assert_eq!(send(&mut queue, 3, now), None);
@@ -120,9 +120,9 @@ fn behind_a_definite_failure_batches_go_on_under_another_producer_id() {
     }
     let settled = queue.on_failed(attempt(1, 1), too_large(), now, &mut rng());
     assert_eq!(outcomes(&settled), [(1, Some(Outcome::Definite))]);
-    assert!(queue.wants_session());
+    assert!(queue.needs_producer_id());
     assert!(!queue.accepts(7));
-    queue.on_session(8, 0);
+    queue.on_producer_id(8, 0);
     let sent = queue.send_next(4, now).expect("may go on at once");
     assert_eq!(sent.number, 2);
     assert_eq!(sent.identity, Some(ProducerIdentity { id: 8, epoch: 0, sequence_first: 0 }));
@@ -134,7 +134,7 @@ fn the_sequence_of_a_definite_failure_is_used_again_when_nothing_was_sent_behind
     let mut queue = queue_of(2, now);
     send(&mut queue, 1, now);
     queue.on_failed(attempt(1, 1), too_large(), now, &mut rng());
-    assert!(!queue.wants_session());
+    assert!(!queue.needs_producer_id());
     assert_eq!(send(&mut queue, 2, now), Some((2, Some(0))));
 }
 
@@ -145,13 +145,13 @@ fn after_an_unknown_failure_sent_batches_are_unknown_and_unsent_ones_continue() 
     for number in 1..=3 {
         queue.push(number, 1, now + SECOND * u32::try_from(number).unwrap(), number);
     }
-    queue.on_session(7, 0);
+    queue.on_producer_id(7, 0);
     send(&mut queue, 1, now);
     send(&mut queue, 2, now);
     let settled = queue.expire(now + SECOND);
     let unknown = Some(Outcome::Unknown);
     assert_eq!(outcomes(&settled), [(1, unknown), (2, unknown)]);
-    queue.on_session(8, 0);
+    queue.on_producer_id(8, 0);
     assert_eq!(send(&mut queue, 3, now), Some((3, Some(0))));
 }
 
@@ -168,7 +168,7 @@ fn a_batch_without_a_limit_ends_only_once_it_could_be_written_twice() {
     let now = Instant::now();
     let mut queue = Queue::new(config(5));
     queue.push(1, 1, now + 1_000_000 * SECOND, 1);
-    queue.on_session(7, 0);
+    queue.on_producer_id(7, 0);
     assert!(queue.expire(now + 200 * SECOND).is_empty(), "never sent");
 
     let sent_at = now + 200 * SECOND;
@@ -205,7 +205,7 @@ fn a_forgotten_producer_is_replaced_and_its_batch_sent_again() {
     send(&mut queue, 2, now);
     let forgotten = node_error(ErrorCode::UnknownProducer, v1::Outcome::Definite, false);
     assert!(queue.on_failed(attempt(2, 2), forgotten, now, &mut rng()).is_empty());
-    queue.on_session(8, 0);
+    queue.on_producer_id(8, 0);
     assert_eq!(send(&mut queue, 3, now + SECOND), Some((2, Some(0))));
 }
 
@@ -231,7 +231,7 @@ fn batches_of_two_producer_ids_are_not_in_flight_together() {
         send(&mut queue, request, now);
     }
     queue.on_failed(attempt(2, 2), too_large(), now, &mut rng());
-    queue.on_session(8, 0);
+    queue.on_producer_id(8, 0);
     assert_eq!(send(&mut queue, 4, now), None, "batch 1 is still on its way");
     queue.on_appended(1, AppendResponse::default());
     assert_eq!(send(&mut queue, 4, now), Some((3, Some(0))));
@@ -249,7 +249,7 @@ fn a_partition_that_expects_an_acknowledged_sequence_gets_a_new_producer_id() {
     let mut gap = node_error(ErrorCode::SequenceOutOfOrder, v1::Outcome::Definite, true);
     gap.detail.as_mut().unwrap().sequence_expected = Some(1);
     assert!(queue.on_failed(attempt(3, 3), gap, now, &mut rng()).is_empty());
-    assert!(queue.wants_session());
+    assert!(queue.needs_producer_id());
 }
 
 #[test]
@@ -316,9 +316,9 @@ impl World {
     }
 
     fn send(&mut self) {
-        if self.queue.wants_session() {
+        if self.queue.needs_producer_id() {
             self.ids += 1;
-            self.queue.on_session(self.ids, 0);
+            self.queue.on_producer_id(self.ids, 0);
         }
         while let Some(out) = self.queue.send_next(self.requests, self.now) {
             let identity = out.identity.expect("the queue is idempotent");

@@ -189,7 +189,7 @@ impl Sender {
     }
 
     /// Closes suspected streams whose node is no longer the leader, according to other nodes.
-    fn leave_deposed(&mut self, topic: &Arc<str>) {
+    fn close_streams_to_former_leaders(&mut self, topic: &Arc<str>) {
         for (address, stream) in &mut self.streams {
             let routing = self.client.shared.routing();
             let is_deposed = stream.is_suspected()
@@ -210,7 +210,7 @@ impl Sender {
         self.take_batches(lane, now);
         let expired = self.partitions[lane].queue.expire(now);
         self.settle(lane, expired);
-        if self.partitions[lane].queue.wants_session() {
+        if self.partitions[lane].queue.needs_producer_id() {
             self.give_identity(lane);
         }
         self.send_from(lane, now);
@@ -232,7 +232,7 @@ impl Sender {
         let config = QueueConfig {
             in_flight: usize::try_from(self.config.in_flight).unwrap_or(1),
             idempotent: self.config.idempotent,
-            delivery_timeout: self.config.repeated_for(),
+            delivery_timeout: self.config.retry_window(),
             backoff: shared.backoff(),
         };
         let batcher = self.accumulator.batcher();
@@ -335,7 +335,7 @@ impl Sender {
         let queue = &mut self.partitions[lane].queue;
         match self.identity {
             Some(identity) if queue.accepts(identity.id) => {
-                queue.on_session(identity.id, identity.epoch);
+                queue.on_producer_id(identity.id, identity.epoch);
             }
             _ if self.is_fetching_identity => {}
             _ => {

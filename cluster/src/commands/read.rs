@@ -97,7 +97,7 @@ async fn read_key(
         })?;
         for versioned in &page.records {
             let event = Event { partition: page.partition, record: versioned.record.view() };
-            let verdict = filter.as_ref().map(|filter| filter.judge(&event)).transpose()?;
+            let verdict = filter.as_ref().map(|filter| filter.evaluate(&event)).transpose()?;
             if verdict.is_none_or(|verdict| verdict.is_wanted) {
                 printer.print_versioned(std::slice::from_ref(versioned))?;
             }

@@ -15,7 +15,7 @@
 //! is assumed to be correct, so a lost disk causes no false alarm, provided that it is reported
 //! with [`RaftSafety::disk_lost`].
 
-mod ledger;
+mod entry_history;
 mod log_tracker;
 mod probe;
 #[cfg(test)]
@@ -30,7 +30,7 @@ pub use probe::{EntryDigest, LiveReplica, LogId, RaftProbe, RaftRole, Vote, Vote
 pub use violation::RaftViolation;
 pub use watch::{NodeProbe, RaftWatch};
 
-use ledger::Ledger;
+use entry_history::EntryHistory;
 
 /// Checks the Raft groups of a cluster.
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ pub struct RaftSafety {
 struct Group {
     /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
-    ledger: Ledger,
+    entry_history: EntryHistory,
     replicas: BTreeMap<u64, Replica>,
     /// Committed indexes below this one have passed the durability check.
     seen_durable_end: u64,
@@ -105,7 +105,7 @@ impl Group {
         replica.vote_damaged = probe.vote_damaged;
         replica.vote = if probe.vote_damaged { before } else { now };
         let end = probe.log_end.max(probe.log_start);
-        self.ledger.keeps(group, probe.replica, &replica.log, end)?;
+        self.entry_history.keeps(group, probe.replica, &replica.log, end)?;
         replica.log_end = probe.log_end;
         replica.log_start = probe.log_start;
         // Check before splitting: `split_off` counts the map's elements, and is rarely needed.
@@ -118,7 +118,7 @@ impl Group {
         let first = replica.log.last_key_value().map(|(_, digest)| *digest);
         let mut before = first.filter(|digest| digest.id.index + 1 == probe.entries_start);
         for digest in &probe.entries {
-            self.ledger.record_entry(
+            self.entry_history.record_entry(
                 group,
                 probe.replica,
                 before.map(|entry| entry.id),
@@ -157,9 +157,9 @@ impl Group {
         }
         if let Some(committed) = live.committed {
             let logs = self.replicas.values().map(|replica| &replica.log);
-            self.ledger.committed(group, replica, live.term, committed, logs)?;
+            self.entry_history.committed(group, replica, live.term, committed, logs)?;
             if let Some(known) = self.replicas.get(&replica) {
-                self.ledger.still_holds(
+                self.entry_history.still_holds(
                     group,
                     replica,
                     live.disk_is_behind,
@@ -194,7 +194,7 @@ impl Group {
             let term = live.term;
             return Err(RaftViolation::ElectedWithoutMajority { group, leader, term });
         }
-        self.ledger.is_complete(group, leader, live.term, live.last_index)?;
+        self.entry_history.is_complete(group, leader, live.term, live.last_index)?;
         let Some(committed) = live.committed else { return Ok(()) };
         if committed.index < self.seen_durable_end {
             return Ok(());

@@ -292,7 +292,7 @@ impl CatchUpTest<'_> {
         ));
         let progress =
             CatchUpProgress { start, killed_end, resumed_end, caught_up_end, first, second };
-        self.judge(node, &progress, percent);
+        self.check_progress(node, &progress, percent);
         Ok(format!(
             "node that {why}: {} snapshots, {} MB, leader at {percent} %",
             first.snapshots + second.snapshots,
@@ -300,7 +300,7 @@ impl CatchUpTest<'_> {
         ))
     }
 
-    fn judge(&mut self, node: u64, progress: &CatchUpProgress, percent: u64) {
+    fn check_progress(&mut self, node: u64, progress: &CatchUpProgress, percent: u64) {
         let CatchUpProgress { start, killed_end, resumed_end, caught_up_end, first, second } =
             progress;
         let value_bytes = u64::try_from(self.args.value_bytes).unwrap_or(u64::MAX);

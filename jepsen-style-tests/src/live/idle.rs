@@ -98,16 +98,16 @@ impl Idle {
         loop {
             let mut counts = Vec::new();
             for (node, metrics) in cluster.metrics_of_all().await? {
-                let hosted = metrics.get("quipu_groups_hosted")?;
-                counts.push((node, metrics.get("quipu_groups_parked")?, hosted));
+                let local = metrics.get("quipu_groups_hosted")?;
+                counts.push((node, metrics.get("quipu_groups_parked")?, local));
             }
             // Each node counts only the quiesced groups that it leads.
             let quiesced: f64 = counts.iter().map(|(_, quiesced, _)| quiesced).sum();
-            let all = counts.iter().all(|(_, _, hosted)| quiesced >= *hosted);
+            let all = counts.iter().all(|(_, _, local)| quiesced >= *local);
             if all || Instant::now() >= deadline {
-                for (node, quiesced, hosted) in counts {
+                for (node, quiesced, local) in counts {
                     harness.print_line(format_args!(
-                        "node {node}: leads {quiesced} parked groups, of {hosted} groups hosted"
+                        "node {node}: leads {quiesced} parked groups, of {local} groups hosted"
                     ));
                 }
                 harness.print_line(format_args!("waited {} ms", started.elapsed().as_millis()));

@@ -16,7 +16,7 @@ use crate::live::NODES;
 use crate::live::cluster::LiveCluster;
 use crate::live::final_reads::read_final_logs;
 use crate::live::harness::{Harness, Report};
-use crate::live::judge::judge;
+use crate::live::history_check::history_check;
 use crate::live::load::{Acks, Load, Plan};
 use crate::live::loop_disks::LoopDisks;
 use crate::live::recorder::Recorder;
@@ -351,9 +351,9 @@ impl<'a> KillTest<'a> {
             .extend(read_final_logs(&self.cluster, &self.client, topic, &self.recorder).await);
         violations.extend(self.cluster.violations());
         let history = self.recorder.finish()?;
-        let judgement = judge(&history);
-        violations.extend(judgement.violations);
-        let counts = &judgement.counts;
+        let checked = check_history(&history);
+        violations.extend(checked.violations);
+        let counts = &checked.counts;
         let rate = per_second(self.measured.acked_up, self.measured.up);
         self.harness.print_line(format_args!(
             "{rate} records/s acknowledged while up ({} s), {} unknown, {} refused",
@@ -374,7 +374,7 @@ impl<'a> KillTest<'a> {
         report.require(self.disks.is_some() || rate >= u64::from(appends.rate), || {
             format!("{rate} records/s were reached while up, not {}", appends.rate)
         });
-        let agree = judgement.counts.replicas_agree;
+        let agree = checked.counts.replicas_agree;
         report.require(agree, || "not every replica told the same chain hash".to_owned());
         // Every outage is far shorter than the delivery timeout, so no append may fail.
         let given_up = failures(&report.history);

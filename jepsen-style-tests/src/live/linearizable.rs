@@ -24,7 +24,7 @@ use crate::history::{Answer, Call, FaultResult, History};
 use crate::live::cluster::LiveCluster;
 use crate::live::final_reads::read_final_logs;
 use crate::live::harness::{Harness, Report};
-use crate::live::judge::{Counts, judge};
+use crate::live::history_check::{Counts, history_check};
 use crate::live::recorder::{Recorder, failure, read_failure};
 use crate::live::{pause, payload};
 use crate::violation::Violation;
@@ -366,9 +366,9 @@ pub(super) fn conclude(
     history: History,
     mut violations: Vec<Violation>,
 ) -> Report {
-    let judgement = judge(&history);
-    violations.extend(judgement.violations);
-    let counts: &Counts = &judgement.counts;
+    let checked = check_history(&history);
+    violations.extend(checked.violations);
+    let counts: &Counts = &checked.counts;
     for (what, count) in history.counts() {
         harness.print_line(format_args!("{what}: {count}"));
     }

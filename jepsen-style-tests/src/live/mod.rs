@@ -14,7 +14,7 @@
 //! | `loop_disks` | file systems that can lose power |
 //! | `recorder`, `load`, `payload`, `final_reads` | produce the history |
 //! | `bulk_load`, `agreement` | bulk appends, and the comparison of replicas |
-//! | `judge`, `timeliness`, `harness` | compute and print the verdict |
+//! | `history_check`, `timeliness`, `harness` | compute and print the verdict |
 //! | `kills`, `power_cuts` | the checks that kill nodes under load |
 //! | `linearizable`, `pause`, `catch_up`, `saturate`, `idle`, `upgrade` | the other checks |
 
@@ -24,8 +24,8 @@ mod catch_up;
 mod cluster;
 mod final_reads;
 mod harness;
+mod history_check;
 mod idle;
-mod judge;
 mod kills;
 mod linearizable;
 mod load;

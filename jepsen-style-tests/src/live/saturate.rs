@@ -48,7 +48,7 @@ pub(super) struct Saturate {
 
 /// A snapshot of leadership, which must be the same before and after the load.
 #[derive(Debug, PartialEq)]
-struct Reign {
+struct Leadership {
     /// Leader and term of each partition.
     leaders: Vec<(Option<u64>, u64)>,
     /// By node, in the order of [`COUNTERS`].
@@ -72,7 +72,7 @@ impl Saturate {
         };
         client.admin().create_topic(topic).await?;
         cluster.wait_healthy().await?;
-        let before = Reign::settled(&cluster, &client).await?;
+        let before = Leadership::settled(&cluster, &client).await?;
 
         let clients = producers_clients(harness, &cluster).await?;
         let plan = Plan {
@@ -87,7 +87,7 @@ impl Saturate {
         let started = Instant::now();
         self.watch(harness, &cluster, &bulk_load.stats, started).await?;
         let seconds = started.elapsed().as_secs_f64();
-        let after = Reign::of(&cluster, &client).await?;
+        let after = Leadership::of(&cluster, &client).await?;
         bulk_load.stop().await?;
 
         let (ends, differences) =
@@ -133,7 +133,7 @@ impl Saturate {
             let now = stats.acked();
             let millis = u64::try_from(from.elapsed().as_millis())?.max(1);
             let (p50, p99) = stats.latencies();
-            let counters = Reign::counters(cluster).await?;
+            let counters = Leadership::counters(cluster).await?;
             let sums: Vec<f64> = (0..COUNTERS.len())
                 .map(|index| counters.iter().map(|(_, values)| values[index]).sum())
                 .collect();
@@ -161,7 +161,7 @@ pub(super) async fn producers_clients(
     Ok(clients)
 }
 
-impl Reign {
+impl Leadership {
     /// Waits for a stable snapshot, because the leaders of new partitions are reported with a
     /// delay.
     async fn settled(cluster: &LiveCluster, client: &Client) -> anyhow::Result<Self> {

@@ -24,7 +24,7 @@ use quipu_client::{Client, ClientConfig, NewTopic};
 use crate::live::NODES;
 use crate::live::final_reads::read_final_logs_of;
 use crate::live::harness::{Harness, Report};
-use crate::live::judge::judge;
+use crate::live::history_check::history_check;
 use crate::live::load::{Load, Plan};
 use crate::live::timeliness::Timeliness;
 
@@ -115,11 +115,11 @@ impl Upgrade {
             read_final_logs_of(&nodes, &client, (TOPIC, PARTITIONS), &recorder).await;
         let history = recorder.finish()?;
         let timeliness = Timeliness::of(&history, Duration::from_secs(self.within));
-        let judgement = judge(&history);
-        violations.extend(judgement.violations);
+        let checked = check_history(&history);
+        violations.extend(checked.violations);
         let line = format!(
             "{}, failed {} of {} ({} s), longest stall {} ms",
-            judgement.counts.line(None),
+            checked.counts.line(None),
             timeliness.late,
             timeliness.invoked,
             self.within,
@@ -127,12 +127,12 @@ impl Upgrade {
         );
         let mut report = Report { line, violations, misses, history, ..Report::default() };
         let late = timeliness.late;
-        let agree = judgement.counts.replicas_agree;
+        let agree = checked.counts.replicas_agree;
         report.require(late == 0 || self.kill, || {
             format!("{late} appends were not done within {} s", self.within)
         });
         report.require(agree, || "the replicas do not agree".to_owned());
-        report.require(judgement.counts.acked > 0, || "nothing was appended".to_owned());
+        report.require(checked.counts.acked > 0, || "nothing was appended".to_owned());
         Ok(report)
     }
 

@@ -1,6 +1,6 @@
 //! Disk faults: corruption, lost disks, full disks and slow syncs.
 //!
-//! The atlas limits corruption so that an intact copy remains and clients must not notice. Entries
+//! `EntryCopies` limits corruption so that an intact copy remains and clients must not notice. Entries
 //! are corrupted while the node is down, because a running node may serve them from memory.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::context::{FaultContext, FaultCounts, Injection};
 use super::kinds::Kind;
 use super::target::Target;
-use crate::atlas::Atlas;
+use crate::entry_copies::EntryCopies;
 use crate::plan::Draw;
 use crate::world::NodeHost;
 
@@ -34,7 +34,7 @@ pub struct DamagedEntries {
     pub target: Target,
     /// The most entries to corrupt.
     pub entries: usize,
-    pub harm: HarmPlan,
+    pub harm: CorruptionPlan,
     /// Seeds the choice among the entries that may be corrupted.
     pub choice: u64,
     pub down_ms: u64,
@@ -43,7 +43,7 @@ pub struct DamagedEntries {
 /// How a stored entry is corrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum HarmPlan {
+pub enum CorruptionPlan {
     /// Flips this bit.
     FlipBit(usize),
     /// Keeps only this many bytes.
@@ -76,10 +76,10 @@ impl Kind for DamagedEntries {
 
     fn draw(draw: &mut Draw<'_>) -> Self {
         let harm = match draw.rng.u8(0..4) {
-            0 => HarmPlan::FlipBit(draw.rng.usize(..100_000)),
-            1 => HarmPlan::Truncate(draw.rng.usize(..40)),
-            2 => HarmPlan::Unreadable,
-            _ => HarmPlan::Misdirect,
+            0 => CorruptionPlan::FlipBit(draw.rng.usize(..100_000)),
+            1 => CorruptionPlan::Truncate(draw.rng.usize(..40)),
+            2 => CorruptionPlan::Unreadable,
+            _ => CorruptionPlan::Misdirect,
         };
         Self {
             target: Target::draw(draw),
@@ -98,9 +98,9 @@ impl Kind for DamagedEntries {
         if ctx.world.nodes().iter().any(NodeHost::was_lost) {
             return Injection::Skipped("a disk was lost, and what it had is not all there again");
         }
-        let mut atlas = scan(ctx.world.nodes());
-        atlas.set_stay_dead(ctx.stay_dead);
-        let mut targets = atlas.targets(label);
+        let mut entry_copies = scan(ctx.world.nodes());
+        entry_copies.set_stay_dead(ctx.stay_dead);
+        let mut targets = entry_copies.targets(label);
         if targets.len() < 2 {
             return Injection::Skipped("it holds nothing that may be damaged");
         }
@@ -113,19 +113,19 @@ impl Kind for DamagedEntries {
             let key = keys::log_entry(entry_id.0, entry_id.1);
             let other = targets.iter().rev().find(|other| *other != entry_id);
             let done = match (self.harm, other) {
-                (HarmPlan::FlipBit(bit), _) => disk.damage(&key, Damage::FlipBit { bit }),
-                (HarmPlan::Truncate(len), _) => disk.damage(&key, Damage::Truncate { len }),
-                (HarmPlan::Misdirect, Some(other)) if !corrupted.contains(&other) => {
+                (CorruptionPlan::FlipBit(bit), _) => disk.damage(&key, Damage::FlipBit { bit }),
+                (CorruptionPlan::Truncate(len), _) => disk.damage(&key, Damage::Truncate { len }),
+                (CorruptionPlan::Misdirect, Some(other)) if !corrupted.contains(&other) => {
                     corrupted.push(other);
-                    atlas.mark_corrupt(label, *other);
+                    entry_copies.mark_corrupt(label, *other);
                     disk.misdirect(&keys::log_entry(other.0, other.1), &key)
                 }
-                (HarmPlan::Unreadable | HarmPlan::Misdirect, _) => {
+                (CorruptionPlan::Unreadable | CorruptionPlan::Misdirect, _) => {
                     disk.damage(&key, Damage::Unreadable)
                 }
             };
             if done {
-                atlas.mark_corrupt(label, *entry_id);
+                entry_copies.mark_corrupt(label, *entry_id);
                 corrupted.push(entry_id);
             }
         }
@@ -168,10 +168,10 @@ impl Kind for LostDisk {
     }
 }
 
-fn scan(nodes: &[NodeHost]) -> Atlas {
-    let mut atlas = Atlas::scan(nodes.iter().map(|host| (host.label(), host.disk())));
-    atlas.keep_voters(&voters(nodes));
-    atlas
+fn scan(nodes: &[NodeHost]) -> EntryCopies {
+    let mut entry_copies = EntryCopies::scan(nodes.iter().map(|host| (host.label(), host.disk())));
+    entry_copies.keep_voters(&voters(nodes));
+    entry_copies
 }
 
 /// The voting nodes of each group in all effective configurations, according to its leader. Groups

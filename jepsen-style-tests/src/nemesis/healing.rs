@@ -10,13 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use node::probe::{self, LiveReplica};
 use node_core::ids::GroupId;
 
-use crate::atlas::Atlas;
+use crate::entry_copies::EntryCopies;
 use crate::world::NodeHost;
 
 /// Whether every group that has a majority without `dead` also has a majority of intact replicas.
 pub(super) fn can_do_without(dead: &BTreeSet<u64>, nodes: &[NodeHost]) -> bool {
-    let mut atlas = Atlas::scan(nodes.iter().map(|host| (host.label(), host.disk())));
-    atlas.set_stay_dead(dead);
+    let mut entry_copies = EntryCopies::scan(nodes.iter().map(|host| (host.label(), host.disk())));
+    entry_copies.set_stay_dead(dead);
     let live: Vec<LiveReplica> = nodes.iter().flat_map(NodeHost::live).collect();
     let mut with_the_dead = BTreeSet::new();
     let mut whole = BTreeSet::new();
@@ -24,7 +24,7 @@ pub(super) fn can_do_without(dead: &BTreeSet<u64>, nodes: &[NodeHost]) -> bool {
         for held in probe::replicas(host.disk()).unwrap_or_default() {
             if dead.contains(&host.label()) {
                 with_the_dead.insert((held.group, held.replica));
-            } else if !atlas.is_lost(host.label(), GroupId(held.group)) {
+            } else if !entry_copies.is_lost(host.label(), GroupId(held.group)) {
                 whole.insert((held.group, held.replica));
             }
         }
@@ -38,10 +38,10 @@ pub(super) fn can_do_without(dead: &BTreeSet<u64>, nodes: &[NodeHost]) -> bool {
     }
     newest.into_iter().all(|(group, replica)| {
         replica.voters.iter().all(|voters| {
-            let among = |held: &BTreeSet<(u32, u64)>| {
+            let count_voters = |held: &BTreeSet<(u32, u64)>| {
                 voters.iter().filter(|voter| held.contains(&(group, **voter))).count()
             };
-            keeps_its_majority(voters.len(), among(&with_the_dead), among(&whole))
+            keeps_its_majority(voters.len(), count_voters(&with_the_dead), count_voters(&whole))
         })
     })
 }

@@ -36,7 +36,7 @@ pub(super) async fn require_all(
         return Ok(());
     }
     let mut member = member(client);
-    let ends = event_workload.ledger.borrow().ends.clone();
+    let ends = event_workload.event_observations.borrow().ends.clone();
     require("no lag of the group that filters", SERVES_WITHIN, async || {
         event_workload.take_some(&mut member).await;
         let offsets = client.groups().fetch(GROUP, &[]).await?;
@@ -47,12 +47,18 @@ pub(super) async fn require_all(
         Ok(())
     })
     .await?;
-    let ledger = &mut *event_workload.ledger.borrow_mut();
+    let event_observations = &mut *event_workload.event_observations.borrow_mut();
     for (partition, end) in ends {
-        let events = ledger.delivered.remove(&partition).unwrap_or_default();
+        let events = event_observations.delivered.remove(&partition).unwrap_or_default();
         let by = "the group".to_owned();
         let query = Query::Filter;
-        ledger.results.push(QueryResult { by, partition, offsets: 0..end, query, events });
+        event_observations.results.push(QueryResult {
+            by,
+            partition,
+            offsets: 0..end,
+            query,
+            events,
+        });
     }
     Ok(())
 }
@@ -92,9 +98,9 @@ async fn read_all(
         let fetched = client.fetch(TOPIC, partition, offset, options).await?;
         let seen =
             fetched.records.iter().map(|record| (partition, record.offset, number_of(record)));
-        event_workload.ledger.borrow_mut().observed_events.extend(seen);
+        event_workload.event_observations.borrow_mut().observed_events.extend(seen);
         offset = fetched.next_offset;
     }
-    event_workload.ledger.borrow_mut().ends.insert(partition, offset);
+    event_workload.event_observations.borrow_mut().ends.insert(partition, offset);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Clients that append events, including duplicates, and search and filter them on every replica.
 //!
-//! Each event is derived from its number. The results go into the ledger of
+//! Each event is derived from its number. The results go into the observations of
 //! `checkers/events_are_found.rs`.
 
 use std::cell::{Cell, RefCell};
@@ -18,7 +18,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::Worker;
-use crate::checkers::events_are_found::{FILTER, Ledger, Query, QueryResult, TRACE_EVENTS};
+use crate::checkers::events_are_found::{
+    EventObservations, FILTER, Query, QueryResult, TRACE_EVENTS,
+};
 
 /// The event topic.
 pub const TOPIC: &str = "stories";
@@ -43,14 +45,14 @@ pub struct EventsPlan {
 pub struct EventWorkload {
     pub plan: EventsPlan,
     /// The clients' observations.
-    pub ledger: Rc<RefCell<Ledger>>,
+    pub event_observations: Rc<RefCell<EventObservations>>,
     /// The number of the next new event.
     pub next: Rc<Cell<u64>>,
 }
 
 impl EventWorkload {
     pub fn new(plan: EventsPlan) -> Self {
-        Self { plan, ledger: Rc::default(), next: Rc::default() }
+        Self { plan, event_observations: Rc::default(), next: Rc::default() }
     }
 
     /// Appends until the faults end. About a quarter of the events are duplicates.
@@ -77,7 +79,7 @@ impl EventWorkload {
                     .await
                     .ok()
                     .and_then(|metadata| Some((metadata.partition, metadata.offset?)));
-                self.ledger
+                self.event_observations
                     .borrow_mut()
                     .observed_events
                     .extend(written_at.map(|(partition, offset)| (partition, offset, number)));
@@ -130,7 +132,7 @@ impl EventWorkload {
         let handle = async |record: ConsumedRecord| {
             // A member that is killed during this sleep has not processed the record.
             sleep(Duration::from_millis(1)).await;
-            let delivered = &mut self.ledger.borrow_mut().delivered;
+            let delivered = &mut self.event_observations.borrow_mut().delivered;
             delivered
                 .entry(record.partition)
                 .or_default()
@@ -142,7 +144,7 @@ impl EventWorkload {
         }
     }
 
-    /// Gets one page of a search, and records it in the ledger.
+    /// Gets one page of a search, and records it for the checker.
     pub async fn find(
         &self,
         client: &Client,
@@ -174,7 +176,7 @@ impl EventWorkload {
     ) {
         let by = format!("node {}", node.unwrap_or(0));
         let events = records.iter().map(|record| (record.offset, number_of(record))).collect();
-        self.ledger.borrow_mut().results.push(QueryResult {
+        self.event_observations.borrow_mut().results.push(QueryResult {
             by,
             partition,
             offsets,

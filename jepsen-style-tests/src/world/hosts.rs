@@ -79,7 +79,8 @@ impl NodeHost {
         sim: &mut Sim<'static>,
         plan: &NodePlan,
         disk: HostDisk,
-        (release, table_logs, step): (Release, TableLogs, Security),
+        (release, table_logs): (Release, TableLogs),
+        mode: Security,
         trace: &Trace,
         recorder: &Recorder,
     ) -> Self {
@@ -90,7 +91,7 @@ impl NodeHost {
             clock: Arc::new(clock.clone()),
             disk: disk.for_node(Duration::from_millis(plan.sync_ms)),
         };
-        let security = SecurityConfig { step, is_simulated: true, ..SecurityConfig::default() };
+        let security = SecurityConfig { mode, is_simulated: true, ..SecurityConfig::default() };
         let config = NodeConfig { release, table_logs, security, ..config(plan.label, &name) };
         let config = Rc::new(RefCell::new(config));
         let starts_with = config.clone();

@@ -113,21 +113,35 @@ impl World {
         let mut links = Links::default();
         let mut nodes = Vec::new();
         let mut mixed = plan.versions.as_ref().map(versions::Mixed::new);
-        let step = if plan.guests > 0 { Security::Offer } else { Security::Off };
+        let mode = if plan.guests > 0 { Security::Offer } else { Security::Off };
         let mut identity = |label| match &mut mixed {
-            Some(mixed) => (mixed.next(label), mixed.table_logs(), step),
-            None => (Release::default(), TableLogs::default(), step),
+            Some(mixed) => (mixed.next(label), mixed.table_logs()),
+            None => (Release::default(), TableLogs::default()),
         };
         let new_disk = || disk::HostDisk::new(plan.without_segments);
         for node in &plan.nodes {
-            let host =
-                NodeHost::start(&mut sim, node, new_disk(), identity(node.label), &trace, recorder);
+            let host = NodeHost::start(
+                &mut sim,
+                node,
+                new_disk(),
+                identity(node.label),
+                mode,
+                &trace,
+                recorder,
+            );
             links.add(host.name());
             nodes.push(host);
         }
         for node in &plan.spares {
-            let mut host =
-                NodeHost::start(&mut sim, node, new_disk(), identity(node.label), &trace, recorder);
+            let mut host = NodeHost::start(
+                &mut sim,
+                node,
+                new_disk(),
+                identity(node.label),
+                mode,
+                &trace,
+                recorder,
+            );
             links.add(host.name());
             host.keep_as_spare(&mut sim);
             nodes.push(host);

@@ -31,7 +31,7 @@ async fn with_topics(names: &[&str]) -> (OneNode, Client) {
 }
 
 async fn create(client: &Client, name: &str) {
-    let configs = ["keys", "events"].map(|it| (it.to_owned(), "indexed".to_owned())).into();
+    let configs = ["keys", "events"].map(|key| (key.to_owned(), "indexed".to_owned())).into();
     client.admin().create_topic(NewTopic { configs, ..NewTopic::new(name, 1) }).await.unwrap();
 }
 
@@ -94,7 +94,7 @@ async fn a_group_commits_what_its_filter_skips_and_a_handler_links_what_it_appen
         for end in [101, 201] {
             append(&client, "orders", NewEvent::new("/shop", "looked"), 100).await;
             let offsets = async || client.groups().fetch("billing", &[]).await;
-            while !offsets().await.iter().flatten().any(|it| it.offset == end) {
+            while !offsets().await.iter().flatten().any(|committed| committed.offset == end) {
                 sleep(Duration::from_millis(20)).await;
             }
         }

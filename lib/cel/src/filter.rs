@@ -41,7 +41,7 @@ pub struct Verdict {
 
 /// A filter exceeded its limits before it produced a result for an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub struct TooCostly {
+pub struct TooCostlyError {
     /// The event's offset.
     pub offset: u64,
     /// The step budget.
@@ -95,11 +95,11 @@ impl Filter {
     /// # Errors
     /// If it exceeds the step budget, as nested loops can, or depends on JSON that is nested too
     /// deeply.
-    pub fn judge(&self, event: &Event<'_>) -> Result<Verdict, TooCostly> {
+    pub fn evaluate(&self, event: &Event<'_>) -> Result<Verdict, TooCostlyError> {
         let steps_max = STEPS_MAX.min(STEPS_MIN + STEPS_PER_BYTE * event.record.size_bytes());
         let decide = || self.logic.decide(&|condition| condition.decide(&self.program, event));
         let stopped =
-            |is_too_deep| TooCostly { offset: event.record.offset, steps_max, is_too_deep };
+            |is_too_deep| TooCostlyError { offset: event.record.offset, steps_max, is_too_deep };
         let (truth, steps) = within(steps_max, decide).ok_or(stopped(false))?;
         if truth.is_none() && was_too_deep() {
             return Err(stopped(true));
@@ -108,9 +108,9 @@ impl Filter {
     }
 }
 
-impl fmt::Display for TooCostly {
+impl fmt::Display for TooCostlyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let TooCostly { offset, steps_max, is_too_deep } = self;
+        let TooCostlyError { offset, steps_max, is_too_deep } = self;
         if *is_too_deep {
             write!(f, "the filter reads JSON of more than {} levels", json::DEPTH_MAX)?;
         } else {

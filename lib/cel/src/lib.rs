@@ -22,7 +22,7 @@ mod program;
 mod tests;
 
 pub use error::ExpressionError;
-pub use filter::{Filter, TooCostly, Verdict};
+pub use filter::{Filter, TooCostlyError, Verdict};
 pub use fold::{Fold, FoldError};
 pub use guard::catches_panics;
 pub use input::Event;

@@ -21,7 +21,7 @@ const PATTERNS_MAX: usize = 8;
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 /// The parser's id of the invalid subexpression, and the reason.
-pub(crate) type Fault = (u64, String);
+pub(crate) type PrepareError = (u64, String);
 
 /// The state that is collected while traversing an expression.
 #[derive(Default)]
@@ -36,13 +36,13 @@ pub(crate) struct Preparation {
 }
 
 impl Preparation {
-    pub(crate) fn of(root: &mut IdedExpr, has_state: bool) -> Result<Self, Fault> {
+    pub(crate) fn of(root: &mut IdedExpr, has_state: bool) -> Result<Self, PrepareError> {
         let mut preparation = Self { has_state, ..Self::default() };
         preparation.prepare(root, 0)?;
         Ok(preparation)
     }
 
-    fn prepare(&mut self, part: &mut IdedExpr, depth: usize) -> Result<(), Fault> {
+    fn prepare(&mut self, part: &mut IdedExpr, depth: usize) -> Result<(), PrepareError> {
         let id = part.id;
         let depth = depth + 1;
         if depth > DEPTH_MAX {
@@ -144,7 +144,11 @@ impl Preparation {
         })
     }
 
-    fn prepare_loop(&mut self, each: &mut ComprehensionExpr, depth: usize) -> Result<(), Fault> {
+    fn prepare_loop(
+        &mut self,
+        each: &mut ComprehensionExpr,
+        depth: usize,
+    ) -> Result<(), PrepareError> {
         self.prepare(&mut each.iter_range, depth + 1)?;
         let steps_before = self.steps;
         self.variables.push(each.iter_var.clone());
@@ -156,7 +160,7 @@ impl Preparation {
 
     /// Keeps the parser's `@result + [item]` unchanged: the interpreter recognises that form, and
     /// then does not copy the list for each item.
-    fn prepare_step(&mut self, step: &mut IdedExpr, depth: usize) -> Result<(), Fault> {
+    fn prepare_step(&mut self, step: &mut IdedExpr, depth: usize) -> Result<(), PrepareError> {
         let is_result =
             |part: &IdedExpr| matches!(&part.expr, Expr::Ident(name) if name.starts_with('@'));
         match &mut step.expr {

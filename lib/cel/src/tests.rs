@@ -21,7 +21,7 @@ fn with_event<T>(data: &str, check: impl FnOnce(&Event<'_>) -> T) -> T {
 
 fn wants(text: &str, data: &str) -> bool {
     let filter = Filter::new(text).unwrap_or_else(|error| panic!("{}", error.shown_in(text)));
-    with_event(data, |event| filter.judge(event).unwrap().is_wanted)
+    with_event(data, |event| filter.evaluate(event).unwrap().is_wanted)
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_pattern_pays_for_its_repetitions_and_has_does_not_pay_for_the_value() {
     let data = format!(r#"{{"a":"{}","b":[{}1]}}"#, "ab".repeat(100_000), "1,".repeat(2_100_000));
     assert!(wants("has(data.b) && data.a.matches('[ab]{20}')", &data));
     let filter = Filter::new("data.a.matches('[ab]*a[ab]{2000}c')").unwrap();
-    assert!(with_event(&data, |event| filter.judge(event)).is_err());
+    assert!(with_event(&data, |event| filter.evaluate(event)).is_err());
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn no_depth_of_an_expression_exhausts_the_stack() {
             let text = format!("{}data{} == 1", before.repeat(depth), after.repeat(depth));
             if let Ok(filter) = Filter::new(&text) {
                 assert!(depth < 100, "{before}{after}");
-                with_event("[1]", |event| filter.judge(event).unwrap());
+                with_event("[1]", |event| filter.evaluate(event).unwrap());
             }
         }
     }
@@ -113,7 +113,7 @@ fn too_deep_json_is_an_error_where_the_result_depends_on_it() {
     assert!(wants("data.a == 1 && has(data.b)", &data(128)));
     assert!(wants("size(data.b) == 1 || data.a == 1", &data(128)));
     let filter = Filter::new("size(data.b) == 1").unwrap();
-    let error = with_event(&data(128), |event| filter.judge(event)).unwrap_err().to_string();
+    let error = with_event(&data(128), |event| filter.evaluate(event)).unwrap_err().to_string();
     assert_eq!(error, "the filter reads JSON of more than 127 levels for the event at offset 7");
     let fold = Fold::new("b = size(data.b)").unwrap();
     let error = with_event(&data(128), |event| fold.apply(&mut Json::Null, event)).unwrap_err();
@@ -127,10 +127,10 @@ fn the_work_for_an_event_is_bounded() {
     let doubled = format!("size([key]{}) > 0", ".map(x, [x, x, x, x, x, x, x, x])".repeat(9));
     for text in ["data.items.all(a, data.items.all(b, a + b >= 0))", &doubled] {
         let filter = Filter::new(text).unwrap();
-        assert_eq!(with_event(&long, |event| filter.judge(event)).unwrap_err().offset, 7);
+        assert_eq!(with_event(&long, |event| filter.evaluate(event)).unwrap_err().offset, 7);
     }
     let by_header = Filter::new("data.items[0] == 0 && type == 'other'").unwrap();
-    assert!(with_event(&long, |event| by_header.judge(event)).unwrap().steps < 20);
+    assert!(with_event(&long, |event| by_header.evaluate(event)).unwrap().steps < 20);
 }
 
 #[test]

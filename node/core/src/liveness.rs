@@ -29,7 +29,7 @@ pub struct LivenessConfig {
     /// The timeout is at least this multiple of the peer's recent peak latency.
     pub slow_factor: u64,
     /// Two consecutive refused connections within this time make a peer dead at once.
-    pub refusals_within_ms: u64,
+    pub refused_within_ms: u64,
 }
 
 impl Default for LivenessConfig {
@@ -38,7 +38,7 @@ impl Default for LivenessConfig {
             dead_after_ms: 800,
             dead_after_max_ms: 6_000,
             slow_factor: 4,
-            refusals_within_ms: 250,
+            refused_within_ms: 250,
         }
     }
 }
@@ -61,12 +61,12 @@ pub struct PeerLiveness {
     heard_ms: u64,
     /// The recent peak latency, in 64ths of a millisecond. Decays with each response.
     peak_latency: u64,
-    refusals: Refusals,
+    refused: RefusedConnections,
 }
 
 /// Refused connections since the peer's last message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Refusals {
+enum RefusedConnections {
     None,
     One {
         at_ms: u64,
@@ -79,13 +79,18 @@ impl PeerLiveness {
     /// Starts as if a message had arrived at `now_ms`, so that a new peer gets a full timeout.
     #[must_use]
     pub fn new(now_ms: u64, config: LivenessConfig) -> PeerLiveness {
-        PeerLiveness { config, heard_ms: now_ms, peak_latency: 0, refusals: Refusals::None }
+        PeerLiveness {
+            config,
+            heard_ms: now_ms,
+            peak_latency: 0,
+            refused: RefusedConnections::None,
+        }
     }
 
     /// Records that any message from the peer arrived.
     pub fn heard(&mut self, now_ms: u64) {
         self.heard_ms = self.heard_ms.max(now_ms);
-        self.refusals = Refusals::None;
+        self.refused = RefusedConnections::None;
     }
 
     /// Records the response to a node heartbeat, `round_trip_ms` after it was sent.
@@ -101,14 +106,16 @@ impl PeerLiveness {
 
     /// Records a refused or reset connection. Don't report timeouts here: they count as silence.
     pub fn unreachable(&mut self, now_ms: u64) {
-        self.refusals = match self.refusals {
-            Refusals::One { at_ms }
-                if now_ms.saturating_sub(at_ms) <= self.config.refusals_within_ms =>
+        self.refused = match self.refused {
+            RefusedConnections::One { at_ms }
+                if now_ms.saturating_sub(at_ms) <= self.config.refused_within_ms =>
             {
-                Refusals::Enough
+                RefusedConnections::Enough
             }
-            Refusals::None | Refusals::One { .. } => Refusals::One { at_ms: now_ms },
-            Refusals::Enough => Refusals::Enough,
+            RefusedConnections::None | RefusedConnections::One { .. } => {
+                RefusedConnections::One { at_ms: now_ms }
+            }
+            RefusedConnections::Enough => RefusedConnections::Enough,
         };
     }
 
@@ -117,12 +124,12 @@ impl PeerLiveness {
     pub fn state(&self, now_ms: u64) -> Liveness {
         let silent_ms = self.silent_ms(now_ms);
         let dead_after_ms = self.dead_after_ms();
-        match self.refusals {
-            Refusals::Enough => Liveness::Dead,
+        match self.refused {
+            RefusedConnections::Enough => Liveness::Dead,
             _ if silent_ms >= dead_after_ms => Liveness::Dead,
-            Refusals::One { .. } => Liveness::Suspect,
-            Refusals::None if silent_ms >= dead_after_ms / 2 => Liveness::Suspect,
-            Refusals::None => Liveness::Alive,
+            RefusedConnections::One { .. } => Liveness::Suspect,
+            RefusedConnections::None if silent_ms >= dead_after_ms / 2 => Liveness::Suspect,
+            RefusedConnections::None => Liveness::Alive,
         }
     }
 

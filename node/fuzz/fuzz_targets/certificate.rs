@@ -12,6 +12,6 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     assert!(certificate.subject.iter().all(|part| part.contains('=')));
     let name = certificate.to_string();
     assert!(name.chars().count() <= 200);
-    assert!(!name.contains(|it: char| it.is_ascii_control()), "{name:?}");
+    assert!(!name.contains(|letter: char| letter.is_ascii_control()), "{name:?}");
     assert_eq!(Certificate::parse(&input[..input.len() - 1]), None);
 });

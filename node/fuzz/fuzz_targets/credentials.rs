@@ -25,7 +25,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     }
     if let (Some(id), Some(random)) = (input.first_chunk(), input.last_chunk()) {
         let id = u64::from_be_bytes(*id);
-        assert_eq!(Token::of(&Token::text(id, *random)).map(|it| it.id), Some(id));
+        assert_eq!(Token::of(&Token::text(id, *random)).map(|token| token.id), Some(id));
     }
 });
 

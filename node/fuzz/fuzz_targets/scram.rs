@@ -36,12 +36,12 @@ fn log_in(hash: Hash, first: &[u8], made_up: &[u8]) {
     let header = STANDARD.encode(&text[..text.len() - bare.len()]);
     let nonce = bare.split(',').nth(1).expect("it was accepted");
     let signed = format!("c={header},{nonce}server");
-    let said = format!("{bare},{challenge},{signed}").into_bytes();
+    let auth_message = format!("{bare},{challenge},{signed}").into_bytes();
     let (stored_key, server_key) = keys.split_at(hash.output_bytes());
-    let pairs = hash.sign(SALTED, b"Client Key").into_iter().zip(hash.sign(stored_key, &said));
+    let pairs = hash.sign(SALTED, b"Client Key").into_iter().zip(hash.sign(stored_key, &auth_message));
     let proof = Vec::from_iter(pairs.map(|(key, signature)| key ^ signature));
     let last = |proof: &[u8]| format!("{signed},p={}", STANDARD.encode(proof)).into_bytes();
-    let answer = format!("v={}", STANDARD.encode(hash.sign(server_key, &said)));
+    let answer = format!("v={}", STANDARD.encode(hash.sign(server_key, &auth_message)));
     assert_eq!(exchange.finish(stored, &last(&proof)), Some(answer));
 
     // The right proof with another end: shorter, longer, or as long.

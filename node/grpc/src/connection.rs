@@ -17,7 +17,7 @@ impl Connected for Connection {
     type ConnectInfo = Arc<ConnectionState>;
 
     fn connect_info(&self) -> Arc<ConnectionState> {
-        Arc::new(ConnectionState::new(self.0.line.clone()))
+        Arc::new(ConnectionState::new(self.0.info.clone()))
     }
 }
 

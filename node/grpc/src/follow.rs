@@ -25,7 +25,7 @@ pub(super) async fn follow(
     request: &v1::FollowRequest,
 ) -> Result<Following, ApiError> {
     let begun = async {
-        ctx.member()?;
+        ctx.cluster_node()?;
         let FollowOptions { partition, offset, bytes_max, level } = convert::follow(request)?;
         let permit = ctx.streams.take()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;

@@ -30,7 +30,8 @@ const SERVICES: [&str; 6] = [
 
 impl Serving {
     fn now(&self, is_known: bool) -> ServingStatus {
-        let serves = self.0.bootstrap.member().is_some() && !self.0.node_ctx.stop.is_cancelled();
+        let serves =
+            self.0.bootstrap.cluster_node().is_some() && !self.0.node_ctx.stop.is_cancelled();
         match (is_known, serves) {
             (false, _) => ServingStatus::ServiceUnknown,
             (true, false) => ServingStatus::NotServing,
@@ -69,11 +70,12 @@ impl Health for Serving {
         let is_known = is_known(request.get_ref());
         let permit = self.0.watches.take().map_err(ApiError::into_status)?;
         let serving = Self(self.0.clone());
-        let member = self.0.bootstrap.watch();
+        let cluster_node = self.0.bootstrap.watch();
         let last_sent: Option<ServingStatus> = None;
         // Sends each change of status, and ends after reporting the node's shutdown.
-        let watched =
-            futures::stream::unfold((member, last_sent), move |(mut member, last_sent)| {
+        let watched = futures::stream::unfold(
+            (cluster_node, last_sent),
+            move |(mut cluster_node, last_sent)| {
                 let serving = Self(serving.0.clone());
                 async move {
                     let mut now = serving.now(is_known);
@@ -84,13 +86,14 @@ impl Health for Serving {
                         tokio::select! {
                             biased;
                             () = serving.0.node_ctx.stop.cancelled() => {}
-                            changed = member.changed() => changed.ok()?,
+                            changed = cluster_node.changed() => changed.ok()?,
                         }
                         now = serving.now(is_known);
                     }
-                    Some((Ok(response(now)), (member, Some(now))))
+                    Some((Ok(response(now)), (cluster_node, Some(now))))
                 }
-            });
+            },
+        );
         Ok(Response::new(with_permit(permit, watched)))
     }
 }

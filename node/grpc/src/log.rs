@@ -143,7 +143,8 @@ pub(super) async fn list_offsets(
 
 fn begin_stream<T>(request: &Request<T>) -> Result<(Arc<RequestContext>, Permit), Status> {
     let ctx = context_of(request);
-    let permit = ctx.member().and_then(|_| ctx.streams.take()).map_err(ApiError::into_status)?;
+    let permit =
+        ctx.cluster_node().and_then(|_| ctx.streams.take()).map_err(ApiError::into_status)?;
     Ok((ctx, permit))
 }
 

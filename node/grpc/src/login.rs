@@ -87,7 +87,7 @@ impl ConnectionState {
             login_headers.each_ref().map(|value| value.as_ref().map(HeaderValue::as_bytes));
         let anonymous = node.for_connection(&self.connection, client.unwrap_or_default(), false);
         // Without security, the header may be meant for a proxy.
-        let ctx = match login.filter(|_| node.step() > Security::Off) {
+        let ctx = match login.filter(|_| node.security_mode() > Security::Off) {
             Some(login) => anonymous.log_in(Credentials::of_header(login)).boxed().await?,
             None => anonymous.log_in_by_certificate().boxed().await?,
         };

@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 
 use super::status::answer;
 use crate::status::IntoGrpc as _;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_service::RequestContext;
 use node_service::access::{background, findings};
 use node_service::error::ApiError;
@@ -22,7 +22,7 @@ impl Warden for PeerAccessService {
         &self,
         request: Request<pb::ShareUsageRequest>,
     ) -> Result<Response<pb::ShareUsageResponse>, Status> {
-        self.member(&request.get_ref().cluster_id)?;
+        self.cluster_node(&request.get_ref().cluster_id)?;
         background::add_remote_usage(&self.0, &request.get_ref().usages);
         Ok(Response::new(pb::ShareUsageResponse {}))
     }
@@ -32,7 +32,7 @@ impl Warden for PeerAccessService {
         request: Request<pb::StoreAuditRequest>,
     ) -> Result<Response<pb::StoreAuditResponse>, Status> {
         let pb::StoreAuditRequest { cluster_id, batch } = request.into_inner();
-        let stored = background::append_audit(self.member(&cluster_id)?, batch).await;
+        let stored = background::append_audit(self.cluster_node(&cluster_id)?, batch).await;
         answer(stored.map(|()| pb::StoreAuditResponse {}))
     }
 
@@ -40,16 +40,16 @@ impl Warden for PeerAccessService {
         &self,
         request: Request<pb::InspectAccessRequest>,
     ) -> Result<Response<pb::InspectAccessResponse>, Status> {
-        let member = self.member(&request.get_ref().cluster_id)?;
-        Ok(Response::new(findings::of_node(&self.0, &member).await))
+        let cluster_node = self.cluster_node(&request.get_ref().cluster_id)?;
+        Ok(Response::new(findings::of_node(&self.0, &cluster_node).await))
     }
 }
 
 impl PeerAccessService {
-    fn member(&self, cluster_id: &[u8]) -> Result<Arc<Member>, Status> {
-        let member = self.0.member().map_err(ApiError::into_status)?;
-        if member.cluster_id().0.as_bytes() == cluster_id {
-            Ok(member)
+    fn cluster_node(&self, cluster_id: &[u8]) -> Result<Arc<ClusterNode>, Status> {
+        let cluster_node = self.0.cluster_node().map_err(ApiError::into_status)?;
+        if cluster_node.cluster_id().0.as_bytes() == cluster_id {
+            Ok(cluster_node)
         } else {
             Err(ApiError::invalid("this node is of another cluster").into_status())
         }

@@ -17,7 +17,7 @@ use uuid::Uuid;
 use node_raft::peer::{LABEL_HELD, NOT_LEADER, PURGED, UNREADABLE, cluster_report};
 use node_raft::{RaftGroupError, ServeError};
 use node_replica::bootstrap::{BootstrapError, ClusterBootstrap};
-use node_replica::member::{Member, Replica, decode_position_queries, encode_positions};
+use node_replica::cluster_node::{ClusterNode, Replica, decode_position_queries, encode_positions};
 use node_runtime::env::in_place;
 use node_runtime::limits;
 
@@ -60,11 +60,15 @@ fn serve_status(failure: &ServeError) -> Status {
     }
 }
 
-fn member(bootstrap: &ClusterBootstrap, cluster_id: &[u8]) -> Result<Arc<Member>, Status> {
-    let member = bootstrap.member();
-    let member = member.ok_or_else(|| Status::aborted("this node belongs to no cluster yet"))?;
-    if Uuid::from_slice(cluster_id).ok() == Some(member.cluster_id().0) {
-        Ok(member)
+fn cluster_node(
+    bootstrap: &ClusterBootstrap,
+    cluster_id: &[u8],
+) -> Result<Arc<ClusterNode>, Status> {
+    let cluster_node = bootstrap.cluster_node();
+    let cluster_node =
+        cluster_node.ok_or_else(|| Status::aborted("this node belongs to no cluster yet"))?;
+    if Uuid::from_slice(cluster_id).ok() == Some(cluster_node.cluster_id().0) {
+        Ok(cluster_node)
     } else {
         Err(Status::aborted("this node belongs to another cluster"))
     }
@@ -93,19 +97,19 @@ impl pb::peer_server::Peer for PeerServer {
 
     async fn beat(&self, request: Request<pb::BeatRequest>) -> Answer<pb::BeatResponse> {
         let request = request.get_ref();
-        let member = member(&self.0, &request.cluster_id)?;
-        let mut response = member.liveness().answer(request);
+        let cluster_node = cluster_node(&self.0, &request.cluster_id)?;
+        let mut response = cluster_node.liveness().answer(request);
         if let Ok(from) = Uuid::from_slice(&request.from_node).map(NodeUuid) {
-            response.removed = member.has_left(from);
+            response.removed = cluster_node.has_left(from);
             let replica = request.metadata_replica.map(ReplicaId);
-            response.replaced = member.metadata().was_replaced(from, replica);
+            response.replaced = cluster_node.metadata().was_replaced(from, replica);
         }
         Ok(Response::new(response))
     }
 
     async fn survey(&self, request: Request<pb::SurveyRequest>) -> Answer<pb::SurveyResponse> {
-        let member = member(&self.0, &request.get_ref().cluster_id)?;
-        Ok(Response::new(cluster_report::write(&member.own_report())))
+        let cluster_node = cluster_node(&self.0, &request.get_ref().cluster_id)?;
+        Ok(Response::new(cluster_report::write(&cluster_node.own_report())))
     }
 
     async fn propose_metadata(
@@ -113,12 +117,12 @@ impl pb::peer_server::Peer for PeerServer {
         request: Request<pb::ProposeMetadataRequest>,
     ) -> Answer<pb::ProposeMetadataResponse> {
         let request = request.into_inner();
-        let member = member(&self.0, &request.cluster_id)?;
+        let cluster_node = cluster_node(&self.0, &request.cluster_id)?;
         // Validate first: every replica would have to apply an undecodable command, and none could.
         MetadataCommand::decode(request.command.clone())
             .map_err(|malformed| Status::invalid_argument(malformed.to_string()))?;
         let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
-        let outcome = member.propose_here(request.command, deadline).await;
+        let outcome = cluster_node.propose_here(request.command, deadline).await;
         let outcome = outcome.map_err(|failure| serve_status(&ServeError::Raft(failure)))?;
         Ok(Response::new(pb::ProposeMetadataResponse { outcome: outcome.encode() }))
     }
@@ -128,12 +132,12 @@ impl pb::peer_server::Peer for PeerServer {
         request: Request<pb::MeasurePositionsRequest>,
     ) -> Answer<pb::MeasurePositionsResponse> {
         let request = request.get_ref();
-        let member = member(&self.0, &request.cluster_id)?;
+        let cluster_node = cluster_node(&self.0, &request.cluster_id)?;
         if request.positions.len() > GROUPS_MAX {
             return Err(Status::invalid_argument("more partitions than a cluster has"));
         }
         let deadline = Instant::now() + limits::POSITIONS_WITHIN;
-        let measured = member.measure_here(&decode_position_queries(request), deadline).await;
+        let measured = cluster_node.measure_here(&decode_position_queries(request), deadline).await;
         Ok(Response::new(encode_positions(measured)))
     }
 }
@@ -141,8 +145,8 @@ impl pb::peer_server::Peer for PeerServer {
 impl RaftServer {
     fn replica(&self, target: Option<&pb::Target>) -> Result<Arc<Replica>, Status> {
         let target = target.ok_or_else(|| Status::invalid_argument("a call without a target"))?;
-        let member = member(&self.bootstrap, &target.cluster_id)?;
-        let replica = member.registry().replica(GroupId(target.group));
+        let cluster_node = cluster_node(&self.bootstrap, &target.cluster_id)?;
+        let replica = cluster_node.registry().replica(GroupId(target.group));
         let replica = replica.ok_or_else(no_replica)?;
         if replica.raft().replica().0 == target.replica {
             Ok(replica)
@@ -281,9 +285,9 @@ impl pb::raft_server::Raft for RaftServer {
         let request = request.get_ref();
         let target = request.target.as_ref();
         let target = target.ok_or_else(|| Status::invalid_argument("a call without a target"))?;
-        let member = member(&self.bootstrap, &target.cluster_id)?;
+        let cluster_node = cluster_node(&self.bootstrap, &target.cluster_id)?;
         let group = GroupId(target.group);
-        let response = in_place(|| member.registry().serve_entry(group, request));
+        let response = in_place(|| cluster_node.registry().serve_entry(group, request));
         let response = response.ok_or_else(no_replica)?;
         Ok(Response::new(response.map_err(|failure| serve_status(&failure))?))
     }

@@ -36,7 +36,9 @@ pub fn serve(
     // Weak: connections may outlive the node, and must not keep its store open.
     let formed = Arc::downgrade(bootstrap);
     let has_cluster = move || {
-        formed.upgrade().is_none_or(|bootstrap| bootstrap.member().is_some() || bootstrap.resumes())
+        formed
+            .upgrade()
+            .is_none_or(|bootstrap| bootstrap.cluster_node().is_some() || bootstrap.resumes())
     };
     let server = tonic::transport::Server::builder()
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)

@@ -80,7 +80,7 @@ fn join_of(
         name: protocol.name.to_string(),
         metadata: protocol.metadata,
     });
-    let known_as = known_member(&request.member_id)?;
+    let known_as = parse_member_id(&request.member_id)?;
     let member = ClassicMember {
         // A known member keeps its id. The id is set here because it counts towards the member's
         // size.
@@ -164,7 +164,7 @@ pub(super) async fn leave(
     };
     let leavers = members.iter().map(|member| -> ApiResult<Leaver> {
         let instance = instance(member.group_instance_id.as_ref())?;
-        Ok(Leaver { member: known_member(&member.member_id)?, instance })
+        Ok(Leaver { member: parse_member_id(&member.member_id)?, instance })
     });
     let parsed = names::group(&request.group_id)
         .and_then(|group| Ok((group, leavers.collect::<ApiResult<Vec<Leaver>>>()?)));
@@ -198,7 +198,7 @@ pub(super) fn caller(
     generation: i32,
 ) -> ApiResult<Caller> {
     Ok(Caller {
-        member: known_member(member)?.ok_or_else(unknown_member)?,
+        member: parse_member_id(member)?.ok_or_else(unknown_member)?,
         instance: instance(instance_id)?,
         generation: ClassicGeneration(u32::try_from(generation).unwrap_or(0)),
     })
@@ -208,7 +208,7 @@ fn unknown_member() -> ApiError {
     ApiError::new(ErrorCode::UnknownMember, "member id: no member was given such a one")
 }
 
-pub(super) fn known_member(id: &StrBytes) -> ApiResult<Option<MemberId>> {
+pub(super) fn parse_member_id(id: &StrBytes) -> ApiResult<Option<MemberId>> {
     if id.is_empty() {
         Ok(None)
     } else {

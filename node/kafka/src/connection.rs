@@ -42,9 +42,9 @@ struct InFlight {
 }
 
 pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
-    let host = socket.line.address.map(|peer| format!("/{peer}")).unwrap_or_default().into();
+    let host = socket.info.address.map(|peer| format!("/{peer}")).unwrap_or_default().into();
     let peer = Arc::new(Peer { host, fetches: Fetches::default() });
-    let session = Session::new(ctx.clone(), socket.line.clone());
+    let session = Session::new(ctx.clone(), socket.info.clone());
     let (reader, writer) = tokio::io::split(socket);
     let (sender, responses) = mpsc::channel(limits::KAFKA_REQUESTS_IN_FLIGHT_MAX);
     let stop = ctx.node_ctx.stop.clone();

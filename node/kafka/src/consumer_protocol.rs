@@ -24,7 +24,7 @@ use node_core::ids::{MemberId, TopicId};
 use node_core::limits::REBALANCE_MS;
 use quipu_proto::v1::ErrorCode;
 
-use super::classic_protocol::{instance, known_member, shortened, text};
+use super::classic_protocol::{instance, parse_member_id, shortened, text};
 use super::groups::{ResponseSize, Sender, code_of, distinct};
 use super::{authorized, errors};
 use node_service::access::Resource;
@@ -62,7 +62,7 @@ pub(super) async fn heartbeat(
             Ok(()) => return response,
             Err(error) => Err(error),
         },
-        _ => groups::check_kafka_heartbeat(ctx, heartbeat_of(ctx, sender, request)).await,
+        _ => groups::handle_kafka_heartbeat(ctx, heartbeat_of(ctx, sender, request)).await,
     };
     match result {
         Ok(KafkaHeartbeatResponse { epoch, assigned, pause }) => response
@@ -78,7 +78,7 @@ pub(super) async fn heartbeat(
 fn leave_of(request: &ConsumerGroupHeartbeatRequest) -> ApiResult<Leave> {
     Ok(Leave {
         group: names::group(&request.group_id)?,
-        member: known_member(&request.member_id)?.ok_or_else(no_id)?,
+        member: parse_member_id(&request.member_id)?.ok_or_else(no_id)?,
         stays: request.member_epoch == LEAVES_TO_RETURN,
     })
 }
@@ -109,7 +109,7 @@ fn heartbeat_of(
     let rebalance_ms = rebalance_ms.map(|ms| ms.clamp(*REBALANCE_MS.start(), *REBALANCE_MS.end()));
     Ok(KafkaHeartbeatRequest {
         group: names::group(&request.group_id)?,
-        member: known_member(&request.member_id)?.ok_or_else(no_id)?,
+        member: parse_member_id(&request.member_id)?.ok_or_else(no_id)?,
         epoch,
         instance: instance(request.instance_id.as_ref())?,
         client: shortened(sender.client),
@@ -126,7 +126,7 @@ fn assignor_of(ctx: &RequestContext, name: &str) -> ApiResult<Assignor> {
     let level = FeatureLevel::KAFKA_OFFSETS;
     let reason = match name {
         UNIFORM => return Ok(Assignor::Uniform),
-        RANGE if ctx.member()?.metadata().level() >= level => return Ok(Assignor::Range),
+        RANGE if ctx.cluster_node()?.metadata().level() >= level => return Ok(Assignor::Range),
         RANGE => format!("it needs feature level {level}; run `quipu upgrade finalize`"),
         _ => format!("there are only {UNIFORM} and {RANGE}"),
     };
@@ -187,7 +187,7 @@ pub(super) async fn check(
         return Ok(());
     };
     let request = names::group(group).and_then(|group| {
-        let member: MemberId = known_member(member)?.ok_or_else(no_id)?;
+        let member: MemberId = parse_member_id(member)?.ok_or_else(no_id)?;
         Ok((group, member, epoch))
     });
     check_member(ctx, request).await

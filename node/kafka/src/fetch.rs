@@ -288,17 +288,17 @@ async fn read(
     let ctx = reading.ctx;
     ctx.allow(Operation::Read, access::topic(&name.topic))
         .map_err(|error| errors::of_read(&error))?;
-    let member = ctx.member().map_err(|api_error| errors::of_read(&api_error))?;
+    let cluster_node = ctx.cluster_node().map_err(|api_error| errors::of_read(&api_error))?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let epoch = requested.current_leader_epoch;
     let offset =
         u64::try_from(requested.fetch_offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
     let ReadReplica { partition, epochs, level, .. } = match &reading.rack {
-        None => read_replica::find(&member, name, epoch, deadline).await?,
+        None => read_replica::find(&cluster_node, name, epoch, deadline).await?,
         Some(rack) => {
             let reader = Reader { rack, offset, listener: ctx.listener };
             let (local, nearer) =
-                follower_fetch::find(&member, name, epoch, reader, deadline).await?;
+                follower_fetch::find(&cluster_node, name, epoch, reader, deadline).await?;
             if let Some(nearer) = nearer {
                 let view = local.partition.view();
                 let (log_start, high_watermark) = (view.log_start, view.high_watermark);

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::read_replica::{self, ReadReplica};
 use super::{errors, metadata};
 use node_raft::Role;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_replica::partition::Partition;
 use node_service::names::TopicPartition;
 use node_service::route;
@@ -26,13 +26,13 @@ pub(super) struct Reader<'a> {
 
 /// Returns the local replica, and the consumer's preferred read replica if it should be redirected.
 pub(super) async fn find(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicPartition,
     epoch: i32,
     reader: Reader<'_>,
     deadline: Instant,
 ) -> Result<(ReadReplica, Option<BrokerId>), ResponseError> {
-    let partition = route::partition(member, name, deadline).await;
+    let partition = route::partition(cluster_node, name, deadline).await;
     let partition = partition.map_err(|error| errors::of_read(&error))?;
     let leads = match partition.raft().summary().role {
         Role::Leader | Role::Stopped => true,
@@ -41,22 +41,26 @@ pub(super) async fn find(
             return Err(ResponseError::NotLeaderOrFollower);
         }
     };
-    let local = read_replica::in_epoch(member, name, partition, epoch)?;
-    let nearer = if leads { nearer(member, &local.partition, reader).await } else { None };
+    let local = read_replica::in_epoch(cluster_node, name, partition, epoch)?;
+    let nearer = if leads { nearer(cluster_node, &local.partition, reader).await } else { None };
     Ok((local, nearer))
 }
 
 /// Finds another node in the consumer's rack whose replica has the entry at the fetch offset.
 /// Returns `None` if this node is in that rack itself.
-async fn nearer(member: &Member, partition: &Partition, reader: Reader<'_>) -> Option<BrokerId> {
+async fn nearer(
+    cluster_node: &ClusterNode,
+    partition: &Partition,
+    reader: Reader<'_>,
+) -> Option<BrokerId> {
     // Only the leader can tell a consumer that its offset is out of range.
     let view = partition.view();
     if !(view.log_start..=view.high_watermark).contains(&reader.offset) {
         return None;
     }
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let rack_of = |node| metadata.nodes().get(&node)?.rack.as_ref();
-    if rack_of(member.me()) == Some(reader.rack) {
+    if rack_of(cluster_node.me()) == Some(reader.rack) {
         return None;
     }
     let replicas = &metadata.groups().get(&partition.group())?.replicas;
@@ -70,7 +74,7 @@ async fn nearer(member: &Member, partition: &Partition, reader: Reader<'_>) -> O
     near.into_iter().find_map(|replica| {
         let has = matched.get(&replica.id).copied().flatten()?;
         let node = metadata.nodes().get(&replica.node)?;
-        let broker = metadata::broker(member, replica.node, node, reader.listener)?;
+        let broker = metadata::broker(cluster_node, replica.node, node, reader.listener)?;
         (has >= next).then_some(broker.node_id)
     })
 }

@@ -24,7 +24,7 @@ use quipu_proto::v1::ErrorCode;
 use super::authorized;
 use super::classic_protocol::text;
 use super::groups::{ResponseSize, code_of, distinct, readable_partitions};
-use node_replica::member::LeaderClassicGroup;
+use node_replica::cluster_node::LeaderClassicGroup;
 use node_service::access::Resource;
 use node_service::groups::{self, DeleteOffsetsRequest};
 use node_service::{RequestContext, names};

@@ -99,7 +99,7 @@ async fn offsets_of(
     request: &OffsetCommitRequest,
 ) -> Result<Vec<Result<OffsetCommit, i16>>, ApiError> {
     ctx.allow_reading(&names::group(&request.group_id)?, [])?;
-    let level = ctx.member()?.metadata().level();
+    let level = ctx.cluster_node()?.metadata().level();
     let named = request.topics.iter().map(|topic| {
         (
             &topic.name,
@@ -209,12 +209,13 @@ fn coordinator(ctx: &RequestContext, group: &StrBytes) -> Found {
     };
     let group = names::group(group).map_err(refused)?;
     ctx.allow(Operation::Describe, access::group(&group)).map_err(refused)?;
-    let member = ctx.member().map_err(refused)?;
+    let cluster_node = ctx.cluster_node().map_err(refused)?;
     let later = || (ResponseError::CoordinatorNotAvailable, "no node leads it now".to_owned());
-    let coordinator = member.coordinator_of(&group).ok_or_else(later)?;
-    let (leader, _) = member.live_leader_of(coordinator).ok_or_else(later)?;
-    let metadata = member.metadata();
+    let coordinator = cluster_node.coordinator_of(&group).ok_or_else(later)?;
+    let (leader, _) = cluster_node.live_leader_of(coordinator).ok_or_else(later)?;
+    let metadata = cluster_node.metadata();
     let node = metadata.nodes().get(&leader.node).ok_or_else(later)?;
-    let broker = metadata::broker(&member, leader.node, node, ctx.listener).ok_or_else(later)?;
+    let broker =
+        metadata::broker(&cluster_node, leader.node, node, ctx.listener).ok_or_else(later)?;
     Ok((broker.node_id, broker.host, broker.port))
 }

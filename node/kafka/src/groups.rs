@@ -165,7 +165,7 @@ pub(super) async fn readable_partitions(
     ctx: &RequestContext,
     topics: &[(&TopicName, Vec<i32>)],
 ) -> Result<Vec<Result<TopicPartition, i16>>, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let count: usize = topics.iter().map(|(_, numbers)| numbers.len()).sum();
     if count > COMMIT_OFFSETS_MAX {
         let message = format!("offsets: a request has at most {COMMIT_OFFSETS_MAX}, not {count}");
@@ -183,13 +183,13 @@ pub(super) async fn readable_partitions(
             Ok(TopicPartition { topic, number: u32::try_from(*number).map_err(|_| unknown)? })
         }));
     }
-    let mut metadata = member.metadata();
+    let mut metadata = cluster_node.metadata();
     let mut missing = unknown;
     let is_missing = |partition: &TopicPartition| {
         metadata.partition_group(&partition.topic, partition.number).is_none()
     };
     if partitions.iter().flatten().any(is_missing) {
-        match route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await {
+        match route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await {
             Ok(fresh) => metadata = fresh,
             Err(error) => missing = code_of(error),
         }

@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use super::epochs::Epochs;
 use super::{authorized, topics};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 use node_service::access::{self, Operation, Resource};
 use node_service::error::ApiError;
@@ -36,16 +36,16 @@ pub(super) async fn answer(
     version: i16,
 ) -> MetadataResponse {
     let response = MetadataResponse::default().with_controller_id(BrokerId(-1));
-    let Ok(member) = ctx.member() else { return response };
+    let Ok(cluster_node) = ctx.cluster_node() else { return response };
     // In version 0, an empty list means all topics.
     let wanted = request.topics.filter(|topics| version > 0 || !topics.is_empty()).map(distinct);
     let may_create = request.allow_auto_topic_creation;
     let metadata = match &wanted {
-        Some(topics) => with_topics(&member, topics).await,
-        None => newest(&member).await,
+        Some(topics) => with_topics(&cluster_node, topics).await,
+        None => newest(&cluster_node).await,
     };
     let metadata = match &wanted {
-        Some(topics) if may_create => with_new(ctx, &member, metadata, topics).await,
+        Some(topics) if may_create => with_new(ctx, &cluster_node, metadata, topics).await,
         _ => metadata,
     };
     let Ok(is_visible) = ctx.visibility_filter() else { return response };
@@ -67,7 +67,7 @@ pub(super) async fn answer(
             Ok((name, topic)) => {
                 let is_requested = request.include_topic_authorized_operations;
                 let operations = authorized::operations(ctx, is_requested, access::topic(name));
-                describe(&member, &metadata, name, topic, ctx.listener)
+                describe(&cluster_node, &metadata, name, topic, ctx.listener)
                     .with_topic_authorized_operations(operations)
             }
             Err((requested, error)) => MetadataResponseTopic::default()
@@ -83,8 +83,9 @@ pub(super) async fn answer(
     let (brokers, topics) = loop {
         // List the brokers BEFORE the leaders, so a leader that is found dead in between is not
         // missing from them.
-        let brokers =
-            metadata.members().filter_map(|(uuid, node)| broker(&member, uuid, node, ctx.listener));
+        let brokers = metadata
+            .members()
+            .filter_map(|(uuid, node)| broker(&cluster_node, uuid, node, ctx.listener));
         let (brokers, topics): (Vec<_>, Vec<_>) = (brokers.collect(), describe_topics());
         if !topics.iter().any(is_electing) || Instant::now() >= deadline {
             break (brokers, topics);
@@ -99,9 +100,9 @@ pub(super) async fn answer(
             Resource::CLUSTER,
         ))
         .with_brokers(brokers)
-        .with_cluster_id(Some(StrBytes::from_string(member.cluster_id().to_string())))
+        .with_cluster_id(Some(StrBytes::from_string(cluster_node.cluster_id().to_string())))
         // Every node names itself as the controller, since it forwards what it can't do itself.
-        .with_controller_id(broker_id(member.label().0))
+        .with_controller_id(broker_id(cluster_node.label().0))
         .with_topics(without_ids(topics, version))
 }
 
@@ -131,13 +132,13 @@ pub(super) fn broker_id(label: u64) -> BrokerId {
 
 /// Describes a node as a broker. Returns `None` if it is dead or lacks this listener.
 pub(super) fn broker(
-    member: &Member,
+    cluster_node: &ClusterNode,
     uuid: NodeUuid,
     node: &NodeRecord,
     listener: usize,
 ) -> Option<MetadataResponseBroker> {
     let address = listeners::kafka_address(node, listener)?.to_string();
-    if member.liveness().was_found_dead(uuid) {
+    if cluster_node.liveness().was_found_dead(uuid) {
         return None;
     }
     let (host, port) = address.rsplit_once(':')?;
@@ -149,22 +150,25 @@ pub(super) fn broker(
 }
 
 /// Returns up-to-date metadata, or the local copy if it can't be refreshed.
-async fn newest(member: &Member) -> Arc<MetadataState> {
+async fn newest(cluster_node: &ClusterNode) -> Arc<MetadataState> {
     let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
-    route::fresh_metadata(member, deadline).await.unwrap_or_else(|_| member.metadata())
+    route::fresh_metadata(cluster_node, deadline).await.unwrap_or_else(|_| cluster_node.metadata())
 }
 
 /// Returns the local metadata if it has all these topics, and otherwise refreshes it.
-async fn with_topics(member: &Member, topics: &[MetadataRequestTopic]) -> Arc<MetadataState> {
-    let metadata = member.metadata();
+async fn with_topics(
+    cluster_node: &ClusterNode,
+    topics: &[MetadataRequestTopic],
+) -> Arc<MetadataState> {
+    let metadata = cluster_node.metadata();
     let has_all = find_all(&metadata, topics).iter().all(Result::is_ok);
-    if has_all { metadata } else { newest(member).await }
+    if has_all { metadata } else { newest(cluster_node).await }
 }
 
 /// Auto-creates the topics that don't exist, and returns the metadata afterwards.
 async fn with_new(
     ctx: &RequestContext,
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: Arc<MetadataState>,
     topics: &[MetadataRequestTopic],
 ) -> Arc<MetadataState> {
@@ -181,7 +185,7 @@ async fn with_new(
             }
         }
     }
-    if any { member.metadata() } else { metadata }
+    if any { cluster_node.metadata() } else { metadata }
 }
 
 /// Looks up each topic by its name, or by its id if the request has no name.
@@ -219,7 +223,7 @@ fn visible<'a>(ctx: &RequestContext, name: Option<&TopicName>, known: Found<'a>)
 }
 
 fn describe(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     name: &node_core::ids::TopicName,
     topic: &TopicRecord,
@@ -228,7 +232,7 @@ fn describe(
     let epochs = Epochs::of(topic);
     let partitions = (0..).zip(&topic.partitions);
     let partitions = partitions
-        .map(|(index, group)| partition(member, metadata, epochs, index, *group, listener));
+        .map(|(index, group)| partition(cluster_node, metadata, epochs, index, *group, listener));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name.to_string()))))
         .with_is_internal(topic.id == AUDIT_ID)
@@ -237,7 +241,7 @@ fn describe(
 }
 
 fn partition(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     epochs: Epochs,
     index: i32,
@@ -247,7 +251,7 @@ fn partition(
     let mut response = MetadataResponsePartition::default()
         .with_partition_index(index)
         .with_leader_id(BrokerId(-1));
-    let leader = member.live_leader_of(group);
+    let leader = cluster_node.live_leader_of(group);
     // As in Kafka, a replica that is being moved away is listed until it is gone.
     let record = metadata.groups().get(&group);
     for replica in record.iter().flat_map(|record| record.replicas.iter().chain(&record.retiring)) {
@@ -259,9 +263,9 @@ fn partition(
         }
         response.replica_nodes.push(id);
         let leads = leader.is_some_and(|(leader, _)| leader.replica == replica.id);
-        if leads || member.liveness().is_in_sync(group, replica.id, replica.node) {
+        if leads || cluster_node.liveness().is_in_sync(group, replica.id, replica.node) {
             response.isr_nodes.push(id);
-        } else if member.liveness().was_found_dead(replica.node) {
+        } else if cluster_node.liveness().was_found_dead(replica.node) {
             response.offline_replicas.push(id);
         }
     }

@@ -26,13 +26,13 @@ pub(super) fn describe(
         let message = StrBytes::from_static_str(message);
         return refused(ResponseError::MismatchedEndpointType, message);
     }
-    let member = match ctx.member() {
-        Ok(member) => member,
+    let cluster_node = match ctx.cluster_node() {
+        Ok(cluster_node) => cluster_node,
         Err(api_error) => return refused(errors::of(&api_error), errors::text(&api_error)),
     };
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let brokers = metadata.members().filter_map(|(uuid, node)| {
-        let broker = metadata::broker(&member, uuid, node, ctx.listener)?;
+        let broker = metadata::broker(&cluster_node, uuid, node, ctx.listener)?;
         let described = DescribeClusterBroker::default().with_broker_id(broker.node_id);
         Some(described.with_host(broker.host).with_port(broker.port).with_rack(broker.rack))
     });
@@ -40,7 +40,7 @@ pub(super) fn describe(
     let operations = authorized::operations(ctx, is_requested, Resource::CLUSTER);
     DescribeClusterResponse::default()
         .with_cluster_authorized_operations(operations)
-        .with_cluster_id(StrBytes::from_string(member.cluster_id().to_string()))
-        .with_controller_id(metadata::broker_id(member.label().0))
+        .with_cluster_id(StrBytes::from_string(cluster_node.cluster_id().to_string()))
+        .with_controller_id(metadata::broker_id(cluster_node.label().0))
         .with_brokers(brokers.collect())
 }

@@ -122,7 +122,7 @@ async fn find(
     until: Instant,
 ) -> Result<Found, ResponseError> {
     let refused = |error| errors::of_read(&error);
-    let member = ctx.member().map_err(refused)?;
+    let cluster_node = ctx.cluster_node().map_err(refused)?;
     let partition = partition(topic, requested.partition_index)?;
     ctx.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
     let position = match (requested.timestamp, version) {
@@ -136,9 +136,9 @@ async fn find(
     let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
     // Any replica can answer, because the read is linearizable. aiokafka needs that: it keeps
     // asking the former leader until its metadata is five minutes old.
-    let replica = route::partition(&member, &partition, deadline).await.map_err(refused)?;
+    let replica = route::partition(&cluster_node, &partition, deadline).await.map_err(refused)?;
     let local =
-        read_replica::in_epoch(&member, &partition, replica, requested.current_leader_epoch)?;
+        read_replica::in_epoch(&cluster_node, &partition, replica, requested.current_leader_epoch)?;
     let Some(position) = position else { return Ok(NOTHING) };
     let query = FindOffset { partition, position, level: Level::Linearizable };
     let found = read::find_offset(ctx, Ok(query), until).await.map_err(refused)?;
@@ -197,12 +197,13 @@ async fn end_of_epoch(
     until: Instant,
 ) -> Result<(i32, i64), ResponseError> {
     let refused = |error| errors::of_read(&error);
-    let member = ctx.member().map_err(refused)?;
+    let cluster_node = ctx.cluster_node().map_err(refused)?;
     let partition = partition(topic, requested.partition)?;
     ctx.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
     let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
     let local =
-        read_replica::find(&member, &partition, requested.current_leader_epoch, deadline).await?;
+        read_replica::find(&cluster_node, &partition, requested.current_leader_epoch, deadline)
+            .await?;
     if requested.leader_epoch > local.epoch {
         return Ok((-1, -1));
     }

@@ -185,8 +185,8 @@ fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
 /// Returns the log start offset, or -1. An unknown producer uses it to tell whether retention
 /// deleted its records.
 fn log_start(ctx: &RequestContext, partition: &TopicPartition) -> i64 {
-    let found = ctx.member().ok().and_then(|member| {
-        let partition = member.partition(&partition.topic, partition.number).ok()?;
+    let found = ctx.cluster_node().ok().and_then(|cluster_node| {
+        let partition = cluster_node.partition(&partition.topic, partition.number).ok()?;
         i64::try_from(partition.view().log_start).ok()
     });
     let is_seen =

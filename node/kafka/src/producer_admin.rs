@@ -37,9 +37,9 @@ pub(super) async fn describe(
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {
     // Refresh once, not for each unknown partition. If that fails, the local copy is used.
-    if let Ok(member) = ctx.member() {
+    if let Ok(cluster_node) = ctx.cluster_node() {
         let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
-        drop(route::fresh_metadata(&member, deadline).await);
+        drop(route::fresh_metadata(&cluster_node, deadline).await);
     }
     let wanted = request.topics.into_iter().map(|topic| (topic.name, topic.partition_indexes));
     let mut topics = Vec::new();
@@ -88,13 +88,14 @@ async fn producers(
     topic: &node_core::ids::TopicName,
     number: i32,
 ) -> Result<Vec<ProducerSummary>, ItemError> {
-    let member = ctx.member().map_err(|error| (errors::of(&error), errors::text(&error)))?;
+    let cluster_node =
+        ctx.cluster_node().map_err(|error| (errors::of(&error), errors::text(&error)))?;
     let group = u32::try_from(number)
         .ok()
-        .and_then(|number| member.metadata().partition_group(topic, number));
+        .and_then(|number| cluster_node.metadata().partition_group(topic, number));
     let group =
         group.ok_or(failure(ResponseError::UnknownTopicOrPartition, "no such partition"))?;
-    let partition = member.registry().partition(group);
+    let partition = cluster_node.registry().partition(group);
     let partition =
         partition.ok_or(failure(ResponseError::NotLeaderOrFollower, "no replica here"))?;
     partition.producers(&*ctx.node_ctx.engine).await.map_err(|error| {

@@ -48,9 +48,9 @@ async fn quorum(
         let why = "only partition 0 of __cluster_metadata can be described";
         return Err(failure(ResponseError::UnknownTopicOrPartition, why));
     }
-    let member = ctx.member().map_err(refused)?;
-    let cluster_report = member.cluster_report().boxed().await;
-    let metadata = member.metadata();
+    let cluster_node = ctx.cluster_node().map_err(refused)?;
+    let cluster_report = cluster_node.cluster_report().boxed().await;
+    let metadata = cluster_node.metadata();
     let (leader, lead) = cluster_report.lead(GroupId::METADATA).ok_or_else(|| {
         failure(ResponseError::NotLeaderOrFollower, "no node leads the cluster's metadata now")
     })?;

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::epochs::Epochs;
 use super::errors;
 use node_raft::Role;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_replica::partition::Partition;
 use node_service::names::TopicPartition;
 use node_service::read::Level;
@@ -25,23 +25,23 @@ pub(super) struct ReadReplica {
 }
 
 pub(super) async fn find(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicPartition,
     epoch: i32,
     deadline: Instant,
 ) -> Result<ReadReplica, ResponseError> {
-    let partition = route::leader_partition(member, name, deadline).await;
-    in_epoch(member, name, partition.map_err(|error| errors::of_read(&error))?, epoch)
+    let partition = route::leader_partition(cluster_node, name, deadline).await;
+    in_epoch(cluster_node, name, partition.map_err(|error| errors::of_read(&error))?, epoch)
 }
 
 /// Checks the client's epoch against a local replica, leader or follower.
 pub(super) fn in_epoch(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicPartition,
     partition: Arc<Partition>,
     epoch: i32,
 ) -> Result<ReadReplica, ResponseError> {
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let topic = metadata.topics().get(&name.topic);
     let epochs = Epochs::of(topic.ok_or(ResponseError::UnknownTopicOrPartition)?);
     let summary = partition.raft().summary();

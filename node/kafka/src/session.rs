@@ -74,7 +74,7 @@ impl Session {
     /// Whether the client still has to log in. Its requests must then be small, and take no
     /// permits.
     pub(super) fn is_unauthenticated(&self) -> bool {
-        self.ctx.step() >= Security::Require && !self.connection.logged_in.is_cancelled()
+        self.ctx.security_mode() >= Security::Require && !self.connection.logged_in.is_cancelled()
     }
 
     /// Waits out the client's quota debt, BEFORE the next request is read.
@@ -102,7 +102,7 @@ impl Session {
         message: Bytes,
     ) -> Result<PendingResponse, RequestError> {
         if self.is_unframed_sasl && !matches!(self.state, State::Authenticated) {
-            let response = self.step(&message).boxed().await?;
+            let response = self.sasl_step(&message).boxed().await?;
             let mut frame = BytesMut::new();
             frame.put_u32(u32::try_from(response.len()).unwrap_or(u32::MAX));
             frame.put_slice(response.as_bytes());
@@ -144,7 +144,7 @@ impl Session {
     fn handshake(&mut self, request: &Request) -> Result<Option<BytesMut>, RequestError> {
         let body: SaslHandshakeRequest = request.decode()?;
         let mut mechanisms = Vec::new();
-        if self.ctx.step() > Security::Off {
+        if self.ctx.security_mode() > Security::Off {
             mechanisms.extend(
                 Mechanism::ALL.map(|mechanism| (mechanism.name(), SaslMechanism::Scram(mechanism))),
             );
@@ -179,7 +179,7 @@ impl Session {
     async fn authenticate(&mut self, request: &Request) -> Result<Option<BytesMut>, RequestError> {
         let body: SaslAuthenticateRequest = request.decode()?;
         let response = SaslAuthenticateResponse::default().with_error_message(None);
-        Ok(request.respond(&match self.step(&body.auth_bytes).await {
+        Ok(request.respond(&match self.sasl_step(&body.auth_bytes).await {
             Ok(result) => response
                 .with_auth_bytes(result.into())
                 .with_session_lifetime_ms(if request.version > 0 { self.lifetime_ms() } else { 0 }),
@@ -200,7 +200,7 @@ impl Session {
     }
 
     /// Handles one SASL message. After a failure, no further requests are served.
-    async fn step(&mut self, message: &[u8]) -> Result<String, ApiError> {
+    async fn sasl_step(&mut self, message: &[u8]) -> Result<String, ApiError> {
         let (ctx, response) = match std::mem::replace(&mut self.state, State::Failed) {
             State::Chosen(SaslMechanism::Plain) => {
                 (self.ctx.log_in(Credentials::of_plain(message)).await?, String::new())

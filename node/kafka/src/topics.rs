@@ -89,10 +89,12 @@ fn with_settings(
     topic: &Planned,
 ) -> CreatableTopicResult {
     let may = |name| ctx.may(Operation::DescribeConfigs, access::topic(&name));
-    let (Ok(true), Ok(member)) = (names::topic(&result.name).and_then(may), ctx.member()) else {
+    let (Ok(true), Ok(cluster_node)) =
+        (names::topic(&result.name).and_then(may), ctx.cluster_node())
+    else {
         return result.with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code());
     };
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let entries = settings::of_topic(&topic.config, topic.replication_factor, metadata.settings());
     result
         .with_num_partitions(i32::try_from(topic.partitions).unwrap_or(i32::MAX))
@@ -146,7 +148,8 @@ pub(super) fn labels(brokers: &[BrokerId]) -> ApiResult<Vec<NodeLabel>> {
 /// Counts the nodes that may hold replicas of a new topic.
 fn nodes(ctx: &RequestContext) -> usize {
     let takes = |(_, node): &(_, &NodeRecord)| node.node_state != NodeState::Removing;
-    ctx.member().map_or(0, |member| member.metadata().members().filter(takes).count())
+    ctx.cluster_node()
+        .map_or(0, |cluster_node| cluster_node.metadata().members().filter(takes).count())
 }
 
 /// Returns the error code and message of a result, with the codes for topic requests.
@@ -184,7 +187,7 @@ pub(super) async fn auto_create(ctx: &RequestContext, name: &TopicName) -> Resul
     if INTERNAL_TOPICS.contains(&name.as_str()) {
         return Err(ApiError::invalid("topic: Kafka keeps one of this name for itself"));
     }
-    if !ctx.member()?.metadata().settings().auto_create_topics() {
+    if !ctx.cluster_node()?.metadata().settings().auto_create_topics() {
         return Err(ApiError::unknown_topic(name));
     }
     let request = NewTopic::new(name, None, 0, Vec::new());
@@ -235,10 +238,10 @@ pub(super) async fn delete(
 
 /// Maps the ids of the topics that the caller may see to their names.
 fn names_by_id(ctx: &RequestContext) -> BTreeMap<Uuid, TopicName> {
-    let (Ok(member), Ok(is_visible)) = (ctx.member(), ctx.visibility_filter()) else {
+    let (Ok(cluster_node), Ok(is_visible)) = (ctx.cluster_node(), ctx.visibility_filter()) else {
         return BTreeMap::new();
     };
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let seen = metadata.topics().iter().filter(|(name, _)| is_visible(access::topic(name)));
     seen.map(|(name, topic)| (topic.id.0, TopicName(name.to_string().into()))).collect()
 }

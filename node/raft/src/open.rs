@@ -83,7 +83,8 @@ pub async fn open_log(
 /// Opens a replica of a group on its log.
 pub async fn open_group(
     context: &GroupContext,
-    (group, replica): (GroupId, ReplicaId),
+    group: GroupId,
+    replica: ReplicaId,
     log: Arc<GroupLog>,
     state: Box<dyn StateMachine>,
 ) -> Result<RaftGroup, RaftGroupError> {

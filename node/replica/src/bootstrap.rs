@@ -32,7 +32,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 pub use self::error::BootstrapError;
-use crate::member::{LocalReplica, Member, NodeContext, ReplicaKind};
+use crate::cluster_node::{ClusterNode, LocalReplica, NodeContext, ReplicaKind};
 use node_raft::ReplicaNode;
 use node_runtime::http::Readiness;
 use node_runtime::limits;
@@ -40,12 +40,12 @@ use node_runtime::version::Release;
 use node_storage::identity::NodeIdentity;
 use node_storage::{Durability, WriteBatch, manifest};
 
-/// A node's bootstrap state, and its [`Member`] once it belongs to a cluster.
+/// A node's bootstrap state, and its [`ClusterNode`] once it belongs to a cluster.
 pub struct ClusterBootstrap {
     node_ctx: NodeContext,
     /// Held while the identity changes, so that two adoptions can't interleave.
     identity: Mutex<NodeIdentity>,
-    member: watch::Sender<Option<Arc<Member>>>,
+    cluster_node: watch::Sender<Option<Arc<ClusterNode>>>,
     /// Whether the node serves requests, and if not, why.
     readiness: watch::Sender<Readiness>,
     /// The errors of the latest round of contacting the `--join` nodes, for the readiness message.
@@ -83,12 +83,12 @@ impl ClusterBootstrap {
     ) -> Arc<Self> {
         let resumes = identity.cluster.is_some();
         let identity = Mutex::new(identity);
-        let member = watch::Sender::new(None);
+        let cluster_node = watch::Sender::new(None);
         let join_errors = parking_lot::Mutex::default();
         Arc::new(Self {
             node_ctx,
             identity,
-            member,
+            cluster_node,
             readiness,
             join_errors,
             resumes,
@@ -97,37 +97,37 @@ impl ClusterBootstrap {
     }
 
     /// Returns `None` while the node belongs to no cluster.
-    pub fn member(&self) -> Option<Arc<Member>> {
-        self.member.borrow().clone()
+    pub fn cluster_node(&self) -> Option<Arc<ClusterNode>> {
+        self.cluster_node.borrow().clone()
     }
 
-    /// Whether the data directory belonged to a cluster at startup. True even before the [`Member`]
+    /// Whether the data directory belonged to a cluster at startup. True even before the [`ClusterNode`]
     /// is open.
     pub fn resumes(&self) -> bool {
         self.resumes
     }
 
-    pub fn watch(&self) -> watch::Receiver<Option<Arc<Member>>> {
-        self.member.subscribe()
+    pub fn watch(&self) -> watch::Receiver<Option<Arc<ClusterNode>>> {
+        self.cluster_node.subscribe()
     }
 
-    /// Opens the [`Member`] if the data directory already belongs to a cluster.
+    /// Opens the [`ClusterNode`] if the data directory already belongs to a cluster.
     pub async fn resume(&self) -> Result<(), BootstrapError> {
         let identity = self.identity.lock().await;
         if let Some(cluster) = identity.cluster {
             self.become_member(cluster).await?;
         }
         drop(identity);
-        if let Some(member) = self.member() {
-            member.opened().await;
+        if let Some(cluster_node) = self.cluster_node() {
+            cluster_node.opened().await;
         }
         Ok(())
     }
 
     async fn become_member(&self, cluster: ClusterId) -> Result<(), BootstrapError> {
-        if self.member.borrow().is_none() {
-            let member = Member::open(self.node_ctx.clone(), cluster).await?;
-            self.member.send_replace(Some(member));
+        if self.cluster_node.borrow().is_none() {
+            let cluster_node = ClusterNode::open(self.node_ctx.clone(), cluster).await?;
+            self.cluster_node.send_replace(Some(cluster_node));
         }
         Ok(())
     }
@@ -170,21 +170,24 @@ impl ClusterBootstrap {
             cluster_id: cluster.map_or_else(Bytes::new, |id| bytes_of(id.0)),
             version: self.version(),
             level: level.0.into(),
-            members: self.member().map(|member| live_members(&member)).unwrap_or_default(),
+            members: self
+                .cluster_node()
+                .map(|cluster_node| live_members(&cluster_node))
+                .unwrap_or_default(),
             checks_replacements: true,
         }
     }
 
     /// Forms a cluster of the nodes at `addresses`, this one among them.
     pub async fn init_cluster(&self, addresses: Vec<String>) -> Result<ClusterId, BootstrapError> {
-        if let Some(member) = self.member()
-            && member.metadata().cluster_id().is_some()
+        if let Some(cluster_node) = self.cluster_node()
+            && cluster_node.metadata().cluster_id().is_some()
         {
-            let metadata = member.metadata();
+            let metadata = cluster_node.metadata();
             let known = |address: &&String| {
                 metadata.members().any(|(_, node)| node.address.as_str() == address.as_str())
             };
-            let cluster = member.cluster_id();
+            let cluster = cluster_node.cluster_id();
             if let Some(address) = addresses.iter().find(|address| !known(address)) {
                 return Err(BootstrapError::AlreadyFormed { cluster, address: address.clone() });
             }
@@ -368,12 +371,12 @@ fn derive_cluster_id(founders: impl Iterator<Item = Uuid>) -> ClusterId {
 }
 
 /// The other members that this node considers alive, with their current addresses.
-fn live_members(member: &Member) -> Vec<pb::Member> {
-    let metadata = member.metadata();
-    let others = metadata.members().filter(|(node, _)| *node != member.me());
-    let alive = others.filter(|(node, _)| member.liveness().is_alive(*node));
+fn live_members(cluster_node: &ClusterNode) -> Vec<pb::Member> {
+    let metadata = cluster_node.metadata();
+    let others = metadata.members().filter(|(node, _)| *node != cluster_node.me());
+    let alive = others.filter(|(node, _)| cluster_node.liveness().is_alive(*node));
     let advertised = alive.filter_map(|(node, record)| {
-        let address = member.peer(node)?.address().to_owned();
+        let address = cluster_node.peer(node)?.address().to_owned();
         Some(pb::Member { node_uuid: bytes_of(node.0), node_id: record.label.0, address })
     });
     advertised.collect()

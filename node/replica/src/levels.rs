@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::bootstrap::ClusterBootstrap;
-use crate::member::Member;
+use crate::cluster_node::ClusterNode;
 use node_raft::RaftGroupError;
 use node_runtime::limits;
 
@@ -38,11 +38,11 @@ pub enum LevelError {
 /// Raises the finalized level if every member responds and supports it. Without `level`, uses the
 /// highest level that all members support.
 pub async fn finalize(
-    member: &Member,
+    cluster_node: &ClusterNode,
     level: Option<FeatureLevel>,
     deadline: Instant,
 ) -> Result<FeatureLevel, LevelError> {
-    let metadata = member.fresh_metadata(deadline).await?;
+    let metadata = cluster_node.fresh_metadata(deadline).await?;
     let level = level.or_else(|| highest(&metadata)).unwrap_or(metadata.level());
     if level < metadata.level() {
         return Err(LevelError::Lower { finalized: metadata.level() });
@@ -52,10 +52,10 @@ pub async fn finalize(
     }
     for (uuid, record) in metadata.members() {
         // Also check the running version: the record may predate the member's last restart.
-        let now = if uuid == member.me() {
-            member.release().announced().ok()
+        let now = if uuid == cluster_node.me() {
+            cluster_node.release().announced().ok()
         } else {
-            member.announced_by(uuid).await
+            cluster_node.announced_by(uuid).await
         };
         let label = record.label;
         let now = now.ok_or(LevelError::Silent { label })?;
@@ -66,10 +66,10 @@ pub async fn finalize(
             }
         }
     }
-    match member.propose(MetadataCommand::FinalizeLevel { level }, deadline).await? {
+    match cluster_node.propose(MetadataCommand::FinalizeLevel { level }, deadline).await? {
         MetadataOutcome::LevelFinalized { level } => Ok(level),
         MetadataOutcome::LevelRefused { node } => {
-            let record = member.metadata().nodes().get(&node).cloned();
+            let record = cluster_node.metadata().nodes().get(&node).cloned();
             let label = record.as_ref().map_or(NodeLabel(0), |record| record.label);
             let build = record.map_or_else(String::new, |record| record.version.build().to_owned());
             Err(LevelError::NotSupported { label, build, level })
@@ -84,7 +84,7 @@ pub fn highest(metadata: &MetadataState) -> Option<FeatureLevel> {
     node_core::features::FeatureRange::highest_common(ranges)
 }
 
-impl Member {
+impl ClusterNode {
     /// The version that another member runs now; `None` if it does not respond.
     async fn announced_by(&self, uuid: node_core::ids::NodeUuid) -> Option<NodeVersion> {
         let link = self.peer(uuid)?;
@@ -97,13 +97,15 @@ impl Member {
 /// Stores each finalized level in the data directory, and stops the node if this build does not
 /// support it.
 pub async fn follow(bootstrap: Arc<ClusterBootstrap>, fatal: watch::Sender<Option<String>>) {
-    let mut member = bootstrap.watch();
-    let Ok(member) = member.wait_for(Option::is_some).await.map(|member| member.clone()) else {
+    let mut cluster_node = bootstrap.watch();
+    let Ok(cluster_node) =
+        cluster_node.wait_for(Option::is_some).await.map(|cluster_node| cluster_node.clone())
+    else {
         return;
     };
-    let Some(member) = member else { return };
-    let mut metadata = member.watch_metadata();
-    let mut unsupported_level = member.watch_unsupported_level();
+    let Some(cluster_node) = cluster_node else { return };
+    let mut metadata = cluster_node.watch_metadata();
+    let mut unsupported_level = cluster_node.watch_unsupported_level();
     loop {
         let applied = metadata.borrow_and_update().level();
         // The metadata replica stops at an unsupported level. The node must stop too, or it would

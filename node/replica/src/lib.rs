@@ -1,8 +1,8 @@
 //! The replicas of a node: partitions, the cluster metadata and the group coordinators, each a Raft
 //! group, and the tasks that keep them placed, led and repaired.
 //!
-//! - [`bootstrap`]: forms or joins a cluster, and then opens the node's [`member::Member`].
-//! - [`member`]: owns the local replicas, reconciles them with the metadata, and coordinates
+//! - [`bootstrap`]: forms or joins a cluster, and then opens the node's [`cluster_node::ClusterNode`].
+//! - [`cluster_node`]: owns the local replicas, reconciles them with the metadata, and coordinates
 //!   consumer groups.
 //! - [`partition`]: appends to and reads from one partition replica.
 //! - [`tables`]: the state machines of the metadata and the coordinators.
@@ -13,11 +13,11 @@
 //! The deterministic state machines are in `node_core`, and Raft itself is in `node_raft`.
 
 pub mod bootstrap;
+pub mod cluster_node;
 pub mod harness;
 pub mod levels;
 pub mod linearize;
 pub mod liveness;
-pub mod member;
 pub mod partition;
 pub mod probe;
 pub mod tables;

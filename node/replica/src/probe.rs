@@ -1,6 +1,6 @@
 //! Read-only access to the Raft state on a disk, for simulations that check Raft's invariants.
 
-use crate::member::LocalReplica;
+use crate::cluster_node::LocalReplica;
 pub use node_raft::probe::{DiskEntry, DiskReplica, DiskVote, LiveReplica, entry};
 use node_storage::{Engine, StorageError, manifest};
 

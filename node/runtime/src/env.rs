@@ -112,7 +112,7 @@ impl Network for Tcp {
                     stream.set_nodelay(true)?;
                     let address = Some(peer.ip().to_canonical());
                     Ok(Socket::new(stream)
-                        .on(ConnectionInfo { address, ..ConnectionInfo::default() }))
+                        .with_info(ConnectionInfo { address, ..ConnectionInfo::default() }))
                 });
                 if accepted.is_err() {
                     // Probably out of file descriptors: an immediate retry would spin.
@@ -139,7 +139,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 /// A connection, real or simulated.
 pub struct Socket {
     stream: Box<dyn ByteStream>,
-    pub line: ConnectionInfo,
+    pub info: ConnectionInfo,
     /// Once this resolves, reads return end of file.
     ended: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
@@ -177,11 +177,11 @@ impl ConnectionInfo {
 impl Socket {
     /// Wraps a stream of bytes.
     pub fn new(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Self {
-        Self { stream: Box::new(stream), line: ConnectionInfo::default(), ended: None }
+        Self { stream: Box::new(stream), info: ConnectionInfo::default(), ended: None }
     }
 
-    pub fn on(self, line: ConnectionInfo) -> Self {
-        Self { line, ..self }
+    pub fn with_info(self, info: ConnectionInfo) -> Self {
+        Self { info, ..self }
     }
 
     /// Ends the connection when `stop` is cancelled. Otherwise clients could keep a stopped

@@ -57,7 +57,7 @@ impl Tls {
     /// Returns `None` if the node has no TLS.
     pub fn of(config: &NodeConfig) -> Result<Option<Tls>, TlsError> {
         let keyring = config.tls().map(NodeKeyring::open).transpose()?;
-        let is_required = config.security.step == Security::Closed;
+        let is_required = config.security.mode == Security::Closed;
         Ok(keyring.map(|keyring| Tls { keyring, is_required }))
     }
 }

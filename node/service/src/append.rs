@@ -20,7 +20,7 @@ use super::unacknowledged::{Arrival, Turn};
 use super::validate::{Budget, Protocol, Rules, Validated};
 use super::{ApiResult, KeyVersion, RequestContext, deadline, route};
 use crate::access::{self, Meter, Operation};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 pub use node_replica::partition::Appended;
 use node_replica::partition::{AppendError, NewAppend, Partition, Ticket};
 use node_runtime::limits;
@@ -71,7 +71,7 @@ pub struct PendingAppend {
 
 /// The partition that an append goes to, and the key versions that it expects there.
 pub struct AppendTarget {
-    member: Arc<Member>,
+    cluster_node: Arc<ClusterNode>,
     /// Public so that a listener can report the log start offset with the response.
     pub partition: Arc<Partition>,
     name: TopicPartition,
@@ -94,11 +94,13 @@ pub async fn enqueue(
 
 /// Like [`enqueue`], without authorization and quotas, for the node's own records.
 pub async fn validate_and_enqueue(
-    member: Arc<Member>,
+    cluster_node: Arc<ClusterNode>,
     append: Append,
     arrived: Instant,
 ) -> Result<PendingAppend, ApiError> {
-    AppendRequest::new(Protocol::Native).validate_and_enqueue(member, append, arrived, None).await
+    AppendRequest::new(Protocol::Native)
+        .validate_and_enqueue(cluster_node, append, arrived, None)
+        .await
 }
 
 impl AppendRequest {
@@ -118,11 +120,11 @@ impl AppendRequest {
     ) -> Result<PendingAppend, ApiError> {
         let mut tracked = None;
         let queued = async {
-            let member = ctx.member()?;
+            let cluster_node = ctx.cluster_node()?;
             let append = request?;
             ctx.allow(Operation::Write, access::topic(&append.partition.topic))?;
             if self.protocol == Protocol::Kafka
-                && member.metadata().level() >= FeatureLevel::FORGOTTEN_PRODUCERS
+                && cluster_node.metadata().level() >= FeatureLevel::FORGOTTEN_PRODUCERS
             {
                 tracked = TrackedBatch::of(ctx, &append);
             }
@@ -132,7 +134,7 @@ impl AppendRequest {
                 ctx.allow(Operation::Write, access::topic(&append.partition.topic))?;
             }
             let turn = tracked.as_ref().map(|tracked| tracked.arrival.turn);
-            self.validate_and_enqueue(member, append, Instant::now(), turn).await
+            self.validate_and_enqueue(cluster_node, append, Instant::now(), turn).await
         };
         match queued.await {
             Ok(appending) => Ok(PendingAppend { tracked, ..appending }),
@@ -145,17 +147,17 @@ impl AppendRequest {
 
     async fn validate_and_enqueue(
         &self,
-        member: Arc<Member>,
+        cluster_node: Arc<ClusterNode>,
         append: Append,
         arrived: Instant,
         turn: Option<Turn>,
     ) -> Result<PendingAppend, ApiError> {
         let Append { partition: name, batch, expect_end_offset, expect_versions, within } = append;
         let deadline = deadline(arrived, within);
-        let in_flight = member.metrics().append.in_flight_bytes.hold(batch.len());
+        let in_flight = cluster_node.metrics().append.in_flight_bytes.hold(batch.len());
         let routed_by = deadline.min(arrived + limits::CALL_WITHIN);
-        let partition = route::partition_to_append_to(&member, &name, routed_by).await?;
-        let target = AppendTarget { member, partition, name, expect_versions };
+        let partition = route::partition_to_append_to(&cluster_node, &name, routed_by).await?;
+        let target = AppendTarget { cluster_node, partition, name, expect_versions };
         let rules = target.rules(self.protocol)?;
         let header = check(&batch, rules.config.max_batch_bytes)?;
         check_codec(&target.member, header.compression)?;
@@ -240,12 +242,12 @@ fn map_error(tracked: Option<&TrackedBatch>, error: ApiError) -> ApiError {
 }
 
 /// Rejects a codec that nodes at the cluster's feature level may be unable to read.
-fn check_codec(member: &Member, codec: Compression) -> Result<(), ApiError> {
+fn check_codec(cluster_node: &ClusterNode, codec: Compression) -> Result<(), ApiError> {
     let needed = match codec {
         Compression::None | Compression::Lz4 | Compression::Zstd => return Ok(()),
         Compression::Gzip | Compression::Snappy => FeatureLevel::KAFKA,
     };
-    if needed <= member.metadata().level() {
+    if needed <= cluster_node.metadata().level() {
         Ok(())
     } else {
         Err(ApiError::of_outcome(MetadataOutcome::LevelTooLow { needed }, ""))
@@ -271,7 +273,7 @@ impl PendingAppend {
 
 impl AppendTarget {
     fn rules(&self, protocol: Protocol) -> Result<Rules, ApiError> {
-        let metadata = self.member.metadata();
+        let metadata = self.cluster_node.metadata();
         let topic = &self.name.topic;
         let record = metadata.topics().get(topic);
         let count = record.and_then(|record| u32::try_from(record.partitions.len()).ok());
@@ -287,7 +289,7 @@ impl AppendTarget {
             config: config.unwrap_or_else(|| self.partition.config()),
             protocol,
             level: metadata.level(),
-            now_ms: self.member.clock().now_ms(),
+            now_ms: self.cluster_node.clock().now_ms(),
             expect_versions: self.expect_versions.clone(),
         })
     }
@@ -302,7 +304,7 @@ impl AppendTarget {
             // partition with a single replica has had another leader if it was moved. If this batch
             // is rejected, the producer resends the earlier one first.
             Turn::First => {
-                let is_only_node = self.member.metadata().members().count() == 1;
+                let is_only_node = self.cluster_node.metadata().members().count() == 1;
                 is_only_node || self.partition.raft().summary().term <= 1
             }
             Turn::Later => false,
@@ -311,13 +313,13 @@ impl AppendTarget {
 
     fn map_error(&self, failure: AppendError) -> ApiError {
         let leader = match &failure {
-            AppendError::VersionConflict { place: index, version } => {
+            AppendError::VersionConflict { index, version } => {
                 let index = usize::try_from(*index).unwrap_or(usize::MAX);
                 let key = self.expect_versions.get(index).map_or(&[][..], |expected| &expected.key);
                 return ApiError::version_conflict(&self.name.to_string(), key, *version);
             }
             AppendError::NotLeader { leader } => {
-                route::leader_address(&self.member, self.partition.group(), *leader)
+                route::leader_address(&self.cluster_node, self.partition.group(), *leader)
             }
             _ => None,
         };
@@ -347,9 +349,9 @@ fn count(metrics: &Metrics, response: &Result<Appended, ApiError>, size: Size, a
 
 /// Allocates a producer id that is unique in the cluster. Its first epoch is 0.
 pub async fn new_producer(ctx: &RequestContext) -> Result<u64, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let given = timeout_at(deadline, member.new_producer(deadline).boxed()).await;
+    let given = timeout_at(deadline, cluster_node.new_producer(deadline).boxed()).await;
     match given {
         Ok(Ok(producer_id)) => Ok(producer_id),
         Ok(Err(failure)) => Err(ApiError::of_proposal(

@@ -3,7 +3,7 @@
 use node_core::ids::{ClusterId, GroupId, NodeLabel, NodeUuid};
 use node_core::metadata::NodeState;
 
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 
 /// The cluster as this node knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,21 +31,21 @@ pub struct Node {
     pub version: String,
 }
 
-pub fn describe(member: &Member) -> Cluster {
-    let metadata = member.metadata();
+pub fn describe(cluster_node: &ClusterNode) -> Cluster {
+    let metadata = cluster_node.metadata();
     let nodes = metadata.members().map(|(uuid, node)| Node {
         label: node.label,
         uuid,
         address: node.address.to_string(),
         rack: node.rack.as_ref().map(ToString::to_string),
-        alive: member.liveness().is_alive(uuid),
+        alive: cluster_node.liveness().is_alive(uuid),
         node_state: node.node_state,
         version: node.version.build().to_owned(),
     });
-    let leader = member.leader_of(GroupId::METADATA);
+    let leader = cluster_node.leader_of(GroupId::METADATA);
     Cluster {
         id: metadata.cluster_id(),
         nodes: nodes.collect(),
-        metadata_leader: leader.and_then(|(place, _)| member.label_of(place.node)),
+        metadata_leader: leader.and_then(|(replica, _)| cluster_node.label_of(replica.node)),
     }
 }

@@ -10,7 +10,7 @@ use super::filters::Filters;
 use super::unacknowledged::Unacknowledged;
 use crate::acceptor::Acceptor;
 use node_replica::bootstrap::ClusterBootstrap;
-use node_replica::member::{Member, NodeContext};
+use node_replica::cluster_node::{ClusterNode, NodeContext};
 use node_replica::partition::ReadMemory;
 use node_runtime::env::Clock;
 use node_runtime::limits;
@@ -101,11 +101,11 @@ impl RequestContext {
     }
 
     /// Returns the node's cluster member. Fails if the node is starting, stopping or in no cluster.
-    pub fn member(&self) -> Result<Arc<Member>, ApiError> {
+    pub fn cluster_node(&self) -> Result<Arc<ClusterNode>, ApiError> {
         if self.node_ctx.stop.is_cancelled() {
             return Err(ApiError::stopping());
         }
-        self.bootstrap.member().ok_or_else(|| {
+        self.bootstrap.cluster_node().ok_or_else(|| {
             if self.bootstrap.resumes() {
                 ApiError::starting()
             } else {

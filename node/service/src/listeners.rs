@@ -7,7 +7,7 @@ use node_core::metadata::NodeRecord;
 
 use super::RequestContext;
 use super::error::{ApiError, Detail};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 
 /// A problem with a node's addresses, and the remedy.
 pub(super) type Problem = (String, &'static str);
@@ -24,7 +24,9 @@ impl RequestContext {
         if self.listener == 0 {
             return address;
         }
-        let Some(metadata) = self.bootstrap.member().map(|member| member.metadata()) else {
+        let Some(metadata) =
+            self.bootstrap.cluster_node().map(|cluster_node| cluster_node.metadata())
+        else {
             return address;
         };
         let node = metadata.members().find(|(_, node)| node.address.as_str() == address);
@@ -43,11 +45,11 @@ impl RequestContext {
 
 /// Returns the problems with this node's addresses. Nodes with the same problem produce the same
 /// text, so the health check lists it once.
-pub(super) fn problems(ctx: &RequestContext, member: &Member) -> Vec<Problem> {
+pub(super) fn problems(ctx: &RequestContext, cluster_node: &ClusterNode) -> Vec<Problem> {
     let config = &ctx.node_ctx.config;
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let mut found = Vec::new();
-    let others = metadata.members().filter(|(uuid, _)| *uuid != member.me());
+    let others = metadata.members().filter(|(uuid, _)| *uuid != cluster_node.me());
     let others = Vec::from_iter(others.map(|(_, node)| node));
     let of_others =
         others.iter().flat_map(|node| node.grpc_addresses().chain(node.kafka_addresses()));

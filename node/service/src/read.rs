@@ -19,7 +19,7 @@ use super::error::ApiError;
 use super::names::TopicPartition;
 use super::{ApiResult, RequestContext, route};
 use crate::access::{self, Meter, Operation};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 pub use node_replica::partition::{
     FetchQuery, Fetched, KeyRead, Level, OffsetPosition, OffsetsFound, ReadMemory, Reservation,
 };
@@ -101,7 +101,7 @@ pub async fn find_offset(
     search_until: Instant,
 ) -> Result<OffsetsFound, ApiError> {
     let found = async {
-        ctx.member()?;
+        ctx.cluster_node()?;
         let FindOffset { partition, position, level } = request?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let source = Source::open_to(ctx, Operation::Describe, partition, deadline).await?;
@@ -122,7 +122,7 @@ pub async fn read_key(
     memory: &mut Reservation,
 ) -> Result<KeyRead, ApiError> {
     let found = async {
-        ctx.member()?;
+        ctx.cluster_node()?;
         let ReadKey { partition, key, after_version, bytes_max, level } = request?;
         ctx.throttle(Meter::BytesOut, 0).await?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
@@ -142,7 +142,7 @@ pub async fn read_key(
 
 /// The local replica of a partition, opened for one or many reads.
 pub struct Source {
-    member: Arc<Member>,
+    cluster_node: Arc<ClusterNode>,
     partition: Arc<Partition>,
     name: TopicPartition,
 }
@@ -162,17 +162,17 @@ impl Source {
         name: TopicPartition,
         deadline: Instant,
     ) -> Result<Self, ApiError> {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         ctx.allow(operation, access::topic(&name.topic))?;
-        let partition = route::partition(&member, &name, deadline).await?;
-        Ok(Self { member, partition, name })
+        let partition = route::partition(&cluster_node, &name, deadline).await?;
+        Ok(Self { cluster_node, partition, name })
     }
 
     async fn of_fetch(
         ctx: &RequestContext,
         request: ApiResult<Fetch>,
     ) -> Result<(Self, FetchQuery), ApiError> {
-        ctx.member()?;
+        ctx.cluster_node()?;
         let mut fetch = request?;
         ctx.throttle(Meter::BytesOut, 0).await?;
         fetch.bytes_max = ctx.cap_response_bytes(fetch.bytes_max);
@@ -187,7 +187,7 @@ impl Source {
 
     /// Returns OFFSET_OUT_OF_RANGE if the offset is from a deleted topic of the same name.
     fn belongs_to(&self, topic_id: TopicId, offset: u64) -> Result<(), ApiError> {
-        let metadata = self.member.metadata();
+        let metadata = self.cluster_node.metadata();
         let topic = metadata.topics().get(&self.name.topic);
         if topic.is_none_or(|topic| topic.id == topic_id) {
             return Ok(());
@@ -225,7 +225,7 @@ impl Source {
             Level::Committed => metrics::Level::Committed,
             Level::Bounded(_) => metrics::Level::Bounded,
         };
-        let metrics = &self.member.metrics().fetch;
+        let metrics = &self.cluster_node.metrics().fetch;
         metrics.requests.at(level).inc();
         metrics.bytes.at(level).inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
         Ok(())
@@ -234,7 +234,7 @@ impl Source {
     fn map_error(&self, failure: &ReadError) -> ApiError {
         let leader = match failure {
             ReadError::NoLeader { leader } => {
-                route::leader_address(&self.member, self.partition.group(), *leader)
+                route::leader_address(&self.cluster_node, self.partition.group(), *leader)
             }
             _ => None,
         };

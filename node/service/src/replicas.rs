@@ -2,7 +2,7 @@
 //!
 //! The functions that make changes neither check permissions nor write audit events. The gRPC and
 //! Kafka listeners do that, because they require different operations. The metadata only stores the
-//! desired placement; `member::reconcile` moves the replicas.
+//! desired placement; `cluster_node::reconcile` moves the replicas.
 //!
 //! A node's label is its `--node-id`. It is only a name: the node's identity is its UUID.
 
@@ -20,7 +20,7 @@ use super::error::ApiError;
 use super::names::TopicPartition;
 use super::{RequestContext, route};
 use node_raft::RaftGroupError;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 /// A partition whose replicas are being moved. Nodes are given by their labels.
@@ -38,9 +38,10 @@ pub struct Reassignment {
 /// Lists the reassignments in progress, ordered by topic and partition. Queries all nodes.
 pub async fn reassignments(ctx: &RequestContext) -> Result<Vec<Reassignment>, ApiError> {
     ctx.allow(Operation::Describe, Resource::CLUSTER)?;
-    let member = ctx.member()?;
-    let metadata = route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
-    let cluster_report = member.cluster_report().boxed().await;
+    let cluster_node = ctx.cluster_node()?;
+    let metadata =
+        route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
+    let cluster_report = cluster_node.cluster_report().boxed().await;
     let mut found = Vec::new();
     for (topic, record) in metadata.topics() {
         for (number, id) in (0..).zip(&record.partitions) {
@@ -81,38 +82,39 @@ fn adding(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> V
 
 /// Starts moving a partition's replicas to the nodes with these labels. Idempotent.
 pub async fn reassign(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicPartition,
     labels: &[u64],
     deadline: Instant,
 ) -> Result<(), ApiError> {
     // The command is rejected unless it names the current placement, so the metadata must be fresh.
-    route::fresh_metadata(member, deadline).await?;
+    route::fresh_metadata(cluster_node, deadline).await?;
     let partition = [(&name.topic, name.number)];
-    let metadata = route::partitions_exist(member, partition.into_iter(), deadline).await?;
+    let metadata = route::partitions_exist(cluster_node, partition.into_iter(), deadline).await?;
     let group = metadata.partition_group(&name.topic, name.number);
     let group = group.expect("it was just found to be there");
     let replicas = metadata.groups().get(&group).map_or(&[][..], |record| &record.replicas);
     let expected = Vec::from_iter(replicas.iter().map(|replica| replica.node));
     let nodes = nodes(&metadata, labels)?;
     // A move to a dead node would wait for it, and moves can't be cancelled.
-    let is_down = |node: NodeUuid| member.liveness().was_found_dead(node);
+    let is_down = |node: NodeUuid| cluster_node.liveness().was_found_dead(node);
     if let Some(down) = nodes.iter().find(|node| !expected.contains(node) && is_down(**node)) {
         let label = label(&metadata, *down);
         return Err(ApiError::invalid(format!("nodes: node {label} is down; choose another")));
     }
     let placement = PlaceGroup { group, expected, nodes, removal_of: None };
-    place(member, placement, &name.to_string(), deadline).await
+    place(cluster_node, placement, &name.to_string(), deadline).await
 }
 
 /// Stores the desired placement of a group's replicas. `name` is for error messages.
 pub async fn place(
-    member: &Member,
+    cluster_node: &ClusterNode,
     placement: PlaceGroup,
     name: &str,
     deadline: Instant,
 ) -> Result<(), ApiError> {
-    let proposed = member.propose(MetadataCommand::PlaceGroup(placement), deadline).boxed().await;
+    let proposed =
+        cluster_node.propose(MetadataCommand::PlaceGroup(placement), deadline).boxed().await;
     let in_time = Instant::now() < deadline;
     let what = "the new places of the replicas";
     match proposed.map_err(|failure| ApiError::of_proposal(failure, what, in_time))? {
@@ -140,18 +142,18 @@ pub async fn place(
 
 /// Transfers the leadership of the group `name`, which this node leads, and waits for the result.
 pub async fn move_leader(
-    member: &Member,
+    cluster_node: &ClusterNode,
     group: GroupId,
     name: &str,
     to: NodeUuid,
     deadline: Instant,
 ) -> Result<(), ApiError> {
     loop {
-        let leader = member.leader_of(group).map(|(replica, _)| replica);
-        if leader.is_some_and(|replica| replica.node == to) && to != member.me() {
+        let leader = cluster_node.leader_of(group).map(|(replica, _)| replica);
+        if leader.is_some_and(|replica| replica.node == to) && to != cluster_node.me() {
             return Ok(());
         }
-        let Err(failure) = member.move_leader(group, to, deadline).boxed().await else {
+        let Err(failure) = cluster_node.move_leader(group, to, deadline).boxed().await else {
             return Ok(());
         };
         let in_time = Instant::now() + limits::READ_INDEX_RETRY < deadline;
@@ -159,14 +161,14 @@ pub async fn move_leader(
             // Under load the target often lags a little, so retry until it has caught up.
             RaftGroupError::NoQuorum if in_time => {}
             RaftGroupError::NoQuorum => {
-                let label = label(&member.metadata(), to);
+                let label = label(&cluster_node.metadata(), to);
                 return Err(ApiError::stale(format!(
                     "node {label} is behind in {name}, or can't be reached; try again later or \
                      choose another"
                 )));
             }
             RaftGroupError::NotLeader { leader } => {
-                let address = route::leader_address(member, group, leader);
+                let address = route::leader_address(cluster_node, group, leader);
                 return Err(ApiError::not_leader(name, address));
             }
             failure => {
@@ -180,17 +182,19 @@ pub async fn move_leader(
 
 /// Like [`move_leader`], but forwards the request if another node leads the group.
 pub async fn move_leader_anywhere(
-    member: &Member,
+    cluster_node: &ClusterNode,
     group: GroupId,
     name: &str,
     to: NodeUuid,
 ) -> Result<(), ApiError> {
-    let leader = member.live_leader_of(group).map(|(replica, _)| replica.node);
-    let Some(link) = leader.filter(|node| *node != member.me()).and_then(|node| member.peer(node))
+    let leader = cluster_node.live_leader_of(group).map(|(replica, _)| replica.node);
+    let Some(link) =
+        leader.filter(|node| *node != cluster_node.me()).and_then(|node| cluster_node.peer(node))
     else {
-        return move_leader(member, group, name, to, Instant::now() + limits::CALL_WITHIN).await;
+        return move_leader(cluster_node, group, name, to, Instant::now() + limits::CALL_WITHIN)
+            .await;
     };
-    let to_node = label(&member.metadata(), to);
+    let to_node = label(&cluster_node.metadata(), to);
     // The timeout is longer than the leader's own, so that its error arrives.
     let moved = link.move_leader(group.0, to_node, limits::PROPOSAL_TIMEOUT).boxed().await;
     moved.map_err(|error| ApiError::stale(error.reason()))

@@ -10,62 +10,66 @@ use tokio::time::Instant;
 use super::error::ApiError;
 use super::names::TopicPartition;
 use node_raft::{ReplicaAddr, Role};
-use node_replica::member::{Member, RouteError};
+use node_replica::cluster_node::{ClusterNode, RouteError};
 use node_replica::partition::Partition;
 
 /// Returns the local replica of a partition. The local metadata may be stale, so it is refreshed
 /// before the partition is reported as unknown.
 pub async fn partition(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicPartition,
     deadline: Instant,
 ) -> Result<Arc<Partition>, ApiError> {
-    let failure = match member.partition(&name.topic, name.number) {
+    let failure = match cluster_node.partition(&name.topic, name.number) {
         Ok(partition) => return Ok(partition),
-        Err(RouteError::NotHere { group }) => return Err(redirect_to_leader(member, name, group)),
+        Err(RouteError::NotHere { group }) => {
+            return Err(redirect_to_leader(cluster_node, name, group));
+        }
         Err(RouteError::NotOpen { group, why }) => {
-            return Err(not_open(member, &name.to_string(), group, &why));
+            return Err(not_open(cluster_node, &name.to_string(), group, &why));
         }
         Err(failure @ (RouteError::UnknownTopic | RouteError::UnknownPartition { .. })) => failure,
     };
     tracing::debug!(%name, %failure, "asks for the newest metadata");
-    fresh_metadata(member, deadline).await?;
-    member.partition(&name.topic, name.number).map_err(|failure| match failure {
+    fresh_metadata(cluster_node, deadline).await?;
+    cluster_node.partition(&name.topic, name.number).map_err(|failure| match failure {
         RouteError::UnknownTopic => ApiError::unknown_topic(name.topic.as_str()),
         RouteError::UnknownPartition { count } => {
             ApiError::unknown_partition(name.topic.as_str(), name.number, count)
         }
-        RouteError::NotHere { group } => redirect_to_leader(member, name, group),
-        RouteError::NotOpen { group, why } => not_open(member, &name.to_string(), group, &why),
+        RouteError::NotHere { group } => redirect_to_leader(cluster_node, name, group),
+        RouteError::NotOpen { group, why } => {
+            not_open(cluster_node, &name.to_string(), group, &why)
+        }
     })
 }
 
 /// Like [`partition`], but this node must be the leader.
 pub async fn leader_partition(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicPartition,
     deadline: Instant,
 ) -> Result<Arc<Partition>, ApiError> {
-    require_leader(member, name, partition(member, name, deadline).await?)
+    require_leader(cluster_node, name, partition(cluster_node, name, deadline).await?)
 }
 
 /// Like [`leader_partition`], but also succeeds during a leadership transfer. The append then waits
 /// in the queue until it can be redirected to the new leader.
 pub(super) async fn partition_to_append_to(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicPartition,
     deadline: Instant,
 ) -> Result<Arc<Partition>, ApiError> {
-    let partition = partition(member, name, deadline).await?;
+    let partition = partition(cluster_node, name, deadline).await?;
     if partition.raft().is_handing_over() {
         Ok(partition)
     } else {
-        require_leader(member, name, partition)
+        require_leader(cluster_node, name, partition)
     }
 }
 
 fn require_leader(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicPartition,
     partition: Arc<Partition>,
 ) -> Result<Arc<Partition>, ApiError> {
@@ -73,56 +77,65 @@ fn require_leader(
         // A stopped replica returns its own error when it is used.
         Role::Leader | Role::Stopped => Ok(partition),
         Role::Follower | Role::Candidate | Role::Learner => {
-            Err(redirect_to_leader(member, name, partition.group()))
+            Err(redirect_to_leader(cluster_node, name, partition.group()))
         }
     }
 }
 
-fn redirect_to_leader(member: &Member, name: &TopicPartition, group: GroupId) -> ApiError {
-    ApiError::not_leader(&name.to_string(), leader_address(member, group, None))
+fn redirect_to_leader(
+    cluster_node: &ClusterNode,
+    name: &TopicPartition,
+    group: GroupId,
+) -> ApiError {
+    ApiError::not_leader(&name.to_string(), leader_address(cluster_node, group, None))
 }
 
 /// The error for a local replica that is still opening or failed to open.
-pub(crate) fn not_open(member: &Member, what: &str, group: GroupId, why: &str) -> ApiError {
-    ApiError::not_open(what, why, leader_address(member, group, None))
+pub(crate) fn not_open(
+    cluster_node: &ClusterNode,
+    what: &str,
+    group: GroupId,
+    why: &str,
+) -> ApiError {
+    ApiError::not_open(what, why, leader_address(cluster_node, group, None))
 }
 
 /// Returns the address of a group's leader, from `hint` or else the last known one. `None` if that
 /// is this node or a dead one.
 pub fn leader_address(
-    member: &Member,
+    cluster_node: &ClusterNode,
     group: GroupId,
     hint: Option<ReplicaAddr>,
 ) -> Option<String> {
-    let last_known = || member.leader_of(group).map(|(replica, _)| replica);
+    let last_known = || cluster_node.leader_of(group).map(|(replica, _)| replica);
     let is_usable = |replica: &ReplicaAddr| {
-        replica.node != member.me() && !member.liveness().was_found_dead(replica.node)
+        replica.node != cluster_node.me() && !cluster_node.liveness().was_found_dead(replica.node)
     };
     let leader = hint.filter(is_usable).or_else(|| last_known().filter(is_usable))?;
-    member.address_of(leader.node)
+    cluster_node.address_of(leader.node)
 }
 
 /// Returns metadata that includes every change acknowledged before this call.
 pub async fn fresh_metadata(
-    member: &Member,
+    cluster_node: &ClusterNode,
     deadline: Instant,
 ) -> Result<Arc<MetadataState>, ApiError> {
     // Boxed, because this large future would be part of nearly every request's future.
-    let fresh = member.fresh_metadata(deadline).boxed().await;
+    let fresh = cluster_node.fresh_metadata(deadline).boxed().await;
     fresh.map_err(|failure| ApiError::of_proposal(failure, "the metadata", true))
 }
 
 /// Returns metadata that contains all `partitions`. Refreshes it before reporting one as unknown.
 pub async fn partitions_exist(
-    member: &Member,
+    cluster_node: &ClusterNode,
     partitions: impl Iterator<Item = (&TopicName, u32)> + Clone,
     deadline: Instant,
 ) -> Result<Arc<MetadataState>, ApiError> {
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     if missing(&metadata, partitions.clone()).is_none() {
         return Ok(metadata);
     }
-    let metadata = fresh_metadata(member, deadline).await?;
+    let metadata = fresh_metadata(cluster_node, deadline).await?;
     match missing(&metadata, partitions) {
         None => Ok(metadata),
         Some(error) => Err(error),

@@ -26,7 +26,7 @@ use super::error::ApiError;
 use super::{ApiResult, RequestContext, route};
 use crate::access::{self, Operation};
 use node_raft::RaftGroupError;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 /// A topic as this node knows it.
@@ -104,11 +104,11 @@ impl ApiError {
 
 /// Returns up-to-date metadata, waiting for bootstrap to end: until then it has no feature level.
 async fn formed_metadata(
-    member: &Member,
+    cluster_node: &ClusterNode,
     deadline: Instant,
 ) -> Result<Arc<MetadataState>, ApiError> {
     loop {
-        let metadata = route::fresh_metadata(member, deadline).await?;
+        let metadata = route::fresh_metadata(cluster_node, deadline).await?;
         if metadata.cluster_id().is_some() {
             return Ok(metadata);
         }
@@ -130,7 +130,7 @@ struct Created {
 
 /// Waits until all partitions of the topic have a leader, or until the deadline, and describes it.
 async fn await_leaders(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicName,
     created: Created,
     deadline: Instant,
@@ -139,15 +139,15 @@ async fn await_leaders(
     let is_created =
         |record: &&TopicRecord| record.id == created.id && record.partitions.len() >= min;
     loop {
-        let metadata = member.metadata();
+        let metadata = cluster_node.metadata();
         let topic = metadata.topics().get(name).filter(is_created);
         let is_late = Instant::now() + limits::LEADERS_POLL >= deadline;
         let has_leaders = |topic: &TopicRecord| {
-            topic.partitions.iter().all(|group| member.leader_of(*group).is_some())
+            topic.partitions.iter().all(|group| cluster_node.leader_of(*group).is_some())
         };
         match topic {
             Some(topic) if is_late || has_leaders(topic) => {
-                return Ok(describe_record(member, &metadata, name, topic));
+                return Ok(describe_record(cluster_node, &metadata, name, topic));
             }
             // The topic was created, but this node has not applied that yet, or it was deleted
             // since.
@@ -162,9 +162,9 @@ async fn await_leaders(
 /// Lists all topics, including every change acknowledged before this call.
 pub async fn list(ctx: &RequestContext) -> Result<Vec<TopicSummary>, ApiError> {
     let listed = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let metadata = route::fresh_metadata(&member, deadline).await?;
+        let metadata = route::fresh_metadata(&cluster_node, deadline).await?;
         let is_visible = ctx.visibility_filter()?;
         let topics = metadata.topics().iter().filter(|(name, _)| is_visible(access::topic(name)));
         let topics = topics.map(|(name, topic)| TopicSummary {
@@ -185,12 +185,12 @@ pub async fn describe(
     request: ApiResult<Vec<TopicName>>,
 ) -> Result<Vec<Result<Topic, ApiError>>, ApiError> {
     let described = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let names = request?;
-        let metadata = metadata_for_clients(&member, &names).await?;
+        let metadata = metadata_for_clients(&cluster_node, &names).await?;
         let topics = names.iter().map(|name| {
             ctx.allow(operation, access::topic(name))?;
-            describe_in(&member, &metadata, name)
+            describe_in(&cluster_node, &metadata, name)
         });
         Ok(topics.collect())
     };
@@ -201,31 +201,32 @@ pub async fn describe(
 /// Clients look for new leaders this way during a failover, when the metadata group may have no
 /// leader either. Only fresh metadata can prove that a topic does not exist.
 async fn metadata_for_clients(
-    member: &Member,
+    cluster_node: &ClusterNode,
     names: &[TopicName],
 ) -> Result<Arc<MetadataState>, ApiError> {
     let now = Instant::now();
-    let leader = member.leader_of(GroupId::METADATA);
-    let has_leader = leader.is_some_and(|(replica, _)| member.liveness().is_alive(replica.node));
+    let leader = cluster_node.leader_of(GroupId::METADATA);
+    let has_leader =
+        leader.is_some_and(|(replica, _)| cluster_node.liveness().is_alive(replica.node));
     let wait = if has_leader { limits::METADATA_FRESH_WITHIN } else { Duration::ZERO };
-    if let Ok(fresh) = route::fresh_metadata(member, now + wait).await {
+    if let Ok(fresh) = route::fresh_metadata(cluster_node, now + wait).await {
         return Ok(fresh);
     }
-    let own = member.metadata();
+    let own = cluster_node.metadata();
     if names.iter().all(|name| own.topics().contains_key(name)) {
         return Ok(own);
     }
-    route::fresh_metadata(member, now + limits::CALL_WITHIN).await
+    route::fresh_metadata(cluster_node, now + limits::CALL_WITHIN).await
 }
 
 fn describe_in(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     name: &TopicName,
 ) -> Result<Topic, ApiError> {
     let topic = metadata.topics().get(name);
     let topic = topic.ok_or_else(|| ApiError::unknown_topic(name.as_str()))?;
-    Ok(describe_record(member, metadata, name, topic))
+    Ok(describe_record(cluster_node, metadata, name, topic))
 }
 
 /// Deletes a topic, and waits until it can't acknowledge appends any more. Returns its id.
@@ -233,7 +234,7 @@ pub async fn delete(
     ctx: &RequestContext,
     request: ApiResult<TopicName>,
 ) -> Result<TopicId, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let request = request?;
     let name = request.clone();
     let what = "delete";
@@ -241,34 +242,34 @@ pub async fn delete(
         Operation::Delete,
         access::topic(&name),
         what,
-        delete_in(member, request).boxed(),
+        delete_in(cluster_node, request).boxed(),
     )
     .await
 }
 
-async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, ApiError> {
+async fn delete_in(cluster_node: Arc<ClusterNode>, name: TopicName) -> Result<TopicId, ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let metadata = route::fresh_metadata(&member, deadline).await?;
+    let metadata = route::fresh_metadata(&cluster_node, deadline).await?;
     let Some(topic) = metadata.topics().get(&name) else {
         // This may be the retry of a deletion whose outcome was unknown.
         let remains = metadata.remains_of(&name).collect();
-        return Err(if member.are_gone(remains, deadline).await {
+        return Err(if cluster_node.are_gone(remains, deadline).await {
             ApiError::unknown_topic(name.as_str())
         } else {
             ApiError::topic_not_gone(name.as_str())
         });
     };
     let command = MetadataCommand::DeleteTopic { name: name.clone(), id: topic.id };
-    match propose(&member, command, Repeat::Harmless, deadline).await? {
+    match propose(&cluster_node, command, Repeat::Harmless, deadline).await? {
         // `UnknownTopic` is a success too: the topic with this id is gone for good.
         MetadataOutcome::TopicDeleted | MetadataOutcome::UnknownTopic => {}
         other => return Err(ApiError::of_outcome(other, name.as_str())),
     }
     // Refresh, to include partitions that were added since the lookup.
-    let metadata = route::fresh_metadata(&member, deadline).await;
+    let metadata = route::fresh_metadata(&cluster_node, deadline).await;
     let metadata = metadata.map_err(|_| ApiError::topic_not_gone(name.as_str()))?;
     let remains = metadata.remains_of(&name).chain(topic.partitions.iter().copied()).collect();
-    if member.are_gone(remains, deadline).await {
+    if cluster_node.are_gone(remains, deadline).await {
         Ok(topic.id)
     } else {
         Err(ApiError::topic_not_gone(name.as_str()))
@@ -279,13 +280,13 @@ async fn delete_in(member: Arc<Member>, name: TopicName) -> Result<TopicId, ApiE
 /// deleted topic of the same name still has replicas, and after an unknown outcome if `repeat`
 /// allows it.
 pub(super) async fn propose(
-    member: &Member,
+    cluster_node: &ClusterNode,
     command: MetadataCommand,
     repeat: Repeat,
     deadline: Instant,
 ) -> Result<MetadataOutcome, ApiError> {
     loop {
-        let outcome = member.propose(command.clone(), deadline).boxed().await;
+        let outcome = cluster_node.propose(command.clone(), deadline).boxed().await;
         let may_repeat = match &outcome {
             Ok(outcome) => {
                 matches!(outcome, MetadataOutcome::NotBootstrapped | MetadataOutcome::TopicNotGone)
@@ -303,14 +304,14 @@ pub(super) async fn propose(
 }
 
 fn describe_record(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     name: &TopicName,
     topic: &TopicRecord,
 ) -> Topic {
     let partitions = topic.partitions.iter();
-    let partitions =
-        partitions.map(|group| describe_partition(member, metadata.groups().get(group), *group));
+    let partitions = partitions
+        .map(|group| describe_partition(cluster_node, metadata.groups().get(group), *group));
     Topic {
         name: name.clone(),
         id: topic.id,
@@ -321,16 +322,16 @@ fn describe_record(
 }
 
 fn describe_partition(
-    member: &Member,
+    cluster_node: &ClusterNode,
     record: Option<&GroupRecord>,
     group: GroupId,
 ) -> PartitionInfo {
-    let leader = member.live_leader_of(group).map(|(replica, epoch)| Leader {
-        node: member.label_of(replica.node),
-        address: member.address_of(replica.node),
+    let leader = cluster_node.live_leader_of(group).map(|(replica, epoch)| Leader {
+        node: cluster_node.label_of(replica.node),
+        address: cluster_node.address_of(replica.node),
         epoch,
     });
     let replicas = record.map_or(&[][..], |record| &record.replicas).iter();
-    let replicas = replicas.filter_map(|replica| member.label_of(replica.node));
+    let replicas = replicas.filter_map(|replica| cluster_node.label_of(replica.node));
     PartitionInfo { group, leader, replicas: replicas.collect() }
 }

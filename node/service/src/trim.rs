@@ -21,18 +21,18 @@ pub struct Trim {
 
 /// Trims a partition that this node leads, and returns its new log start offset. Idempotent.
 pub async fn trim(ctx: &RequestContext, request: ApiResult<Trim>) -> Result<u64, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let Trim { partition: name, before } = request?;
     let trimmed = async {
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let partition = route::leader_partition(&member, &name, deadline).await?;
+        let partition = route::leader_partition(&cluster_node, &name, deadline).await?;
         let needed = FeatureLevel::TOPICS_GROW;
-        if member.metadata().level() < needed {
+        if cluster_node.metadata().level() < needed {
             return Err(ApiError::level_too_low(needed));
         }
         let trimmed = partition.trim(before, deadline).boxed().await;
         trimmed.map_err(|failure| {
-            let leader = |leader| route::leader_address(&member, partition.group(), leader);
+            let leader = |leader| route::leader_address(&cluster_node, partition.group(), leader);
             let what = name.to_string();
             match failure {
                 TrimError::Read(failure) => {

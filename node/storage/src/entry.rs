@@ -71,12 +71,12 @@ pub struct StoredEntry {
 pub struct DamagedEntryError {
     pub group: GroupId,
     pub index: u64,
-    pub reason: EntryDamage,
+    pub reason: EntryDecodeError,
 }
 
 /// Why a stored entry failed validation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum EntryDamage {
+pub enum EntryDecodeError {
     /// The value is shorter than an entry's header.
     #[error("{bytes} bytes are too few")]
     Truncated { bytes: usize },
@@ -114,21 +114,21 @@ pub fn encode(group: GroupId, index: u64, entry: &StoredEntry) -> Bytes {
 pub fn decode(group: GroupId, index: u64, value: Bytes) -> Result<StoredEntry, DamagedEntryError> {
     let damaged = |reason| DamagedEntryError { group, index, reason };
     if value.len() < ENTRY_HEADER_BYTES {
-        return Err(damaged(EntryDamage::Truncated { bytes: value.len() }));
+        return Err(damaged(EntryDecodeError::Truncated { bytes: value.len() }));
     }
     let mut rest = value;
     let stored = rest.get_u32();
     let computed = checksum(group, index, &rest);
     if stored != computed {
-        return Err(damaged(EntryDamage::Checksum { stored, computed }));
+        return Err(damaged(EntryDecodeError::Checksum { stored, computed }));
     }
     // Every version has the checksum at the same offset, so the remaining bytes can be trusted.
     let version = rest.get_u8();
     if version != VERSION {
-        return Err(damaged(EntryDamage::UnknownVersion { version }));
+        return Err(damaged(EntryDecodeError::UnknownVersion { version }));
     }
     let kind = EntryKind::try_from(rest.get_u8())
-        .map_err(|kind| damaged(EntryDamage::UnknownKind { kind }))?;
+        .map_err(|kind| damaged(EntryDecodeError::UnknownKind { kind }))?;
     let term = rest.get_u64();
     Ok(StoredEntry { term, kind, payload: rest })
 }
@@ -204,7 +204,7 @@ mod tests {
         let checksum = checksum(GROUP, 9, &value[CHECKSUM_BYTES..]);
         value[..CHECKSUM_BYTES].copy_from_slice(&checksum.to_be_bytes());
         let reason = decode(GROUP, 9, value.into()).expect_err("a version of the future").reason;
-        assert_eq!(reason, EntryDamage::UnknownVersion { version: VERSION + 1 });
+        assert_eq!(reason, EntryDecodeError::UnknownVersion { version: VERSION + 1 });
     }
 
     #[test]

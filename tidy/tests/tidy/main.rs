@@ -176,7 +176,7 @@ fn is_left_out(name: &str) -> bool {
     name == ".git"
         || name == ".quipu"
         || name == ".cargo/rocksdb.toml"
-        || ["target", "corpus", "artifacts"].iter().any(|it| name == format!("node/fuzz/{it}"))
+        || ["target", "corpus", "artifacts"].iter().any(|dir| name == format!("node/fuzz/{dir}"))
         || name == "target"
         || name.starts_with("target-")
         || name.ends_with(".profraw")

@@ -6,7 +6,7 @@
 
 use quipu_batch::{ProducerIdentity, SEQUENCE_MAX};
 
-use super::{Queue, Session};
+use super::{ProducerIdState, Queue};
 use crate::error::{CallError, ErrorCode, Outcome};
 
 /// What to do after a batch's current attempt has failed.
@@ -21,17 +21,17 @@ pub(super) enum Verdict {
 }
 
 impl<P> Queue<P> {
-    pub(super) fn judge(&self, index: usize, error: &CallError) -> Verdict {
-        let is_numbered = self.session != Session::None;
+    pub(super) fn classify(&self, index: usize, error: &CallError) -> Verdict {
+        let is_numbered = self.producer_id != ProducerIdState::None;
         let definite = error.outcome == Outcome::Definite;
         if is_numbered && definite && error.is(ErrorCode::SequenceOutOfOrder) {
-            return self.judge_gap(index, error);
+            return self.classify_gap(index, error);
         }
         if is_numbered && definite && error.is(ErrorCode::UnknownProducer) {
             // Only for the queue's oldest batch does this mean that the partition has forgotten the
             // producer. For a later batch it means that the oldest has not arrived.
             return match (index, self.batches[index].outcome()) {
-                (0, Outcome::Definite) => self.judge_numbering(0),
+                (0, Outcome::Definite) => self.classify_numbering(0),
                 // An earlier attempt may have been appended before the producer was forgotten.
                 (0, Outcome::Unknown) => Verdict::Fail(Outcome::Unknown),
                 _ => Verdict::SendAgain(0),
@@ -46,10 +46,10 @@ impl<P> Queue<P> {
     }
 
     /// Handles a partition that expects a different sequence than that of the batch at `index`.
-    fn judge_gap(&self, index: usize, error: &CallError) -> Verdict {
+    fn classify_gap(&self, index: usize, error: &CallError) -> Verdict {
         let expected = error.detail.as_ref().and_then(|detail| detail.sequence_expected);
         let (Some(expected), Some(identity)) = (expected, self.batches[index].identity) else {
-            return if index == 0 { self.judge_numbering(0) } else { Verdict::SendAgain(0) };
+            return if index == 0 { self.classify_numbering(0) } else { Verdict::SendAgain(0) };
         };
         if index > 0 {
             // The partition lacks an earlier batch, although that was sent first.
@@ -64,13 +64,13 @@ impl<P> Queue<P> {
             0 => Verdict::SendAgain(0),
             // The node is past this sequence, but does not report the batch as a duplicate.
             1..=0x3fff_ffff => Verdict::Fail(Outcome::Unknown),
-            _ => self.judge_numbering(index),
+            _ => self.classify_numbering(index),
         }
     }
 
     /// Handles a sequence that the partition will never accept, nor any after it. Renumbering
     /// cannot help a batch with sequence 0, which no correct node rejects.
-    fn judge_numbering(&self, index: usize) -> Verdict {
+    fn classify_numbering(&self, index: usize) -> Verdict {
         let identity = self.batches[index].identity;
         let is_fresh = identity.is_some_and(|identity| identity.sequence_first == 0);
         if is_fresh { Verdict::Fail(Outcome::Definite) } else { Verdict::Renumber }

@@ -104,7 +104,7 @@ impl Sender {
             Err(error) => Some(error),
         };
         for lane in 0..self.partitions.len() {
-            if self.partitions[lane].queue.wants_session() {
+            if self.partitions[lane].queue.needs_producer_id() {
                 match &error {
                     Some(error) => self.block(lane, error, now),
                     None => self.timers.mark(lane),
@@ -115,7 +115,7 @@ impl Sender {
 
     fn on_topic_refreshed(&mut self, topic: &Arc<str>, error: Option<CallError>, now: Instant) {
         self.refreshing_topics.remove(topic);
-        self.leave_deposed(topic);
+        self.close_streams_to_former_leaders(topic);
         let unknown = CallError {
             retriable: true,
             ..CallError::rejected_locally(

@@ -50,7 +50,7 @@ async fn scan(client: &Client, end: u64, site: FilterSite<'_>) -> anyhow::Result
     let is_wanted = |record: &&ConsumedRecord| {
         let FilterSite::Client(filter) = site else { return true };
         filter
-            .judge(&Event { partition: 0, record: record.view() })
+            .evaluate(&Event { partition: 0, record: record.view() })
             .is_ok_and(|verdict| verdict.is_wanted)
     };
     let mut offset = 0;

@@ -16,7 +16,7 @@ use clap::Parser as _;
 use jepsen_style_tests::checkers::differential::Comparison;
 use jepsen_style_tests::cuts;
 use jepsen_style_tests::determinism::{Comparison as Runs, compare};
-use jepsen_style_tests::live_for;
+use jepsen_style_tests::live_cycle;
 use jepsen_style_tests::plan::Plan;
 use jepsen_style_tests::report::{Report, read_plan, write_plan};
 use jepsen_style_tests::run::{RunOptions, run};
@@ -159,7 +159,7 @@ fn live(arguments: &[std::ffi::OsString]) -> anyhow::Result<bool> {
         && flag == "--for"
     {
         let time = time.to_str().context("--for: no time")?;
-        return live_for::run(&beside, duration(time)?, more);
+        return live_cycle::run(&beside, duration(time)?, more);
     }
     let status = Command::new(&beside).args(arguments).status();
     let status = status.with_context(|| format!("can't start {}", beside.display()))?;

@@ -91,7 +91,7 @@ pub enum HealthIssueKind {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
     /// The kind of problem.
-    pub trouble: HealthIssueKind,
+    pub kind: HealthIssueKind,
     pub severity: Severity,
     /// The node concerned, if the finding is about a single node.
     pub node: Option<NodeLabel>,
@@ -118,7 +118,7 @@ pub fn findings(metadata: &MetadataState, cluster_report: &ClusterReport) -> Vec
     found.extend(mixed_versions(metadata));
     checker.check_replication(&mut found);
     checker.check_node_states(&mut found);
-    found.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.trouble));
+    found.sort_by_key(|finding| (std::cmp::Reverse(finding.severity), finding.kind));
     found
 }
 
@@ -126,7 +126,7 @@ impl Finding {
     /// Whether this finding makes a cluster at `level` unhealthy. Rolling restarts wait for health.
     #[must_use]
     pub fn is_unhealthy(&self, level: FeatureLevel) -> bool {
-        match (self.severity, self.trouble) {
+        match (self.severity, self.kind) {
             (Severity::Advice, _) | (_, HealthIssueKind::TableEvicts) => false,
             // Earlier releases don't report these, so they would appear in the middle of an
             // upgrade. Their remedies (offset expiry, a partitioner) need it to be finalized.
@@ -193,7 +193,7 @@ impl Checker<'_> {
             }
             let label = self.label(*node);
             found.push(Finding {
-                trouble: HealthIssueKind::CutOff,
+                kind: HealthIssueKind::CutOff,
                 severity: Severity::Warning,
                 node: Some(label),
                 what: format!("node {label} can't reach nodes {}", lost.join(", ")),
@@ -210,7 +210,7 @@ impl Checker<'_> {
                           `quipu rebalance`, or give it a larger disk";
             match report.disk_free_bytes {
                 Some(free) if free < reserve => found.push(Finding {
-                    trouble: HealthIssueKind::DiskLow,
+                    kind: HealthIssueKind::DiskLow,
                     severity: Severity::Critical,
                     node: Some(label),
                     what: format!(
@@ -223,7 +223,7 @@ impl Checker<'_> {
                 }),
                 Some(free) if free < reserve.saturating_mul(DISK_WARNING_FACTOR) => {
                     found.push(Finding {
-                        trouble: HealthIssueKind::DiskLow,
+                        kind: HealthIssueKind::DiskLow,
                         severity: Severity::Warning,
                         node: Some(label),
                         what: format!(
@@ -239,7 +239,7 @@ impl Checker<'_> {
             }
             if let Some(us) = report.sync_p99_us.filter(|us| *us > SYNC_SLOW_US) {
                 found.push(Finding {
-                    trouble: HealthIssueKind::DiskSlow,
+                    kind: HealthIssueKind::DiskSlow,
                     severity: Severity::Advice,
                     node: Some(label),
                     what: format!(
@@ -268,7 +268,7 @@ impl Checker<'_> {
                 (Severity::Advice, "")
             };
             found.push(Finding {
-                trouble: HealthIssueKind::ClockSkew,
+                kind: HealthIssueKind::ClockSkew,
                 severity,
                 node: Some(label),
                 what: format!("the clock of node {label} is {off} ms from the others'{then}"),
@@ -294,7 +294,7 @@ impl Checker<'_> {
             }
         }
         (!names.is_empty()).then(|| Finding {
-            trouble: HealthIssueKind::TimeAhead,
+            kind: HealthIssueKind::TimeAhead,
             severity: Severity::Warning,
             node: None,
             what: format!(
@@ -334,7 +334,7 @@ impl Checker<'_> {
             return;
         }
         found.push(Finding {
-            trouble: HealthIssueKind::ReplicationLow,
+            kind: HealthIssueKind::ReplicationLow,
             severity: Severity::Advice,
             node: None,
             what: format!(
@@ -362,9 +362,9 @@ impl Checker<'_> {
                     format!("`quipu node status {label}` shows how far it is"),
                 ),
             };
-            let trouble = HealthIssueKind::NotActive;
+            let kind = HealthIssueKind::NotActive;
             let severity = Severity::Advice;
-            found.push(Finding { trouble, severity, node: Some(label), what, advice });
+            found.push(Finding { kind, severity, node: Some(label), what, advice });
         }
     }
 }
@@ -381,7 +381,7 @@ pub fn mixed_versions(metadata: &MetadataState) -> Option<Finding> {
         .map(|(version, nodes)| format!("{version} on {}", nodes.join(", ")))
         .collect();
     (descriptions.len() > 1).then(|| Finding {
-        trouble: HealthIssueKind::MixedVersions,
+        kind: HealthIssueKind::MixedVersions,
         severity: Severity::Advice,
         node: None,
         what: format!("the nodes run different versions: {}", descriptions.join("; ")),
@@ -506,13 +506,13 @@ mod tests {
         cluster_report
     }
 
-    fn troubles(
+    fn kinds(
         metadata: &MetadataState,
         cluster_report: &ClusterReport,
     ) -> Vec<(HealthIssueKind, Severity)> {
         let found = findings(metadata, cluster_report);
         assert!(found.iter().all(|finding| !finding.what.is_empty() && !finding.advice.is_empty()));
-        found.into_iter().map(|finding| (finding.trouble, finding.severity)).collect()
+        found.into_iter().map(|finding| (finding.kind, finding.severity)).collect()
     }
 
     fn replica_of(metadata: &MetadataState, group: u32, node: u64) -> ReplicaId {
@@ -524,7 +524,7 @@ mod tests {
     #[test]
     fn a_cluster_that_is_well_has_no_findings() {
         let metadata = cluster(|_| "0.2.0", 3);
-        assert_eq!(troubles(&metadata, &healthy_report(&metadata)), []);
+        assert_eq!(kinds(&metadata, &healthy_report(&metadata)), []);
         for node in 1..=3 {
             let status =
                 super::super::node_status(&metadata, &healthy_report(&metadata), uuid(node));
@@ -545,7 +545,7 @@ mod tests {
             second.replicas.get_mut(&id).expect("on all nodes").leads = Some(lead);
         }
         assert_eq!(
-            troubles(&metadata, &cluster_report),
+            kinds(&metadata, &cluster_report),
             [(HealthIssueKind::NodeDown, Severity::Warning)]
         );
         let status = super::super::node_status(&metadata, &cluster_report, uuid(1));
@@ -566,7 +566,7 @@ mod tests {
             }
         }
         assert_eq!(
-            troubles(&metadata, &cluster_report),
+            kinds(&metadata, &cluster_report),
             [(HealthIssueKind::Behind, Severity::Warning)]
         );
         let found = findings(&metadata, &cluster_report);
@@ -585,7 +585,7 @@ mod tests {
             own.replicas.get_mut(&GroupId(1_000)).expect("on all nodes").bytes = bytes;
         }
         assert_eq!(
-            troubles(&metadata, &cluster_report),
+            kinds(&metadata, &cluster_report),
             [(HealthIssueKind::Behind, Severity::Warning)]
         );
         let status = |node| super::super::node_status(&metadata, &cluster_report, uuid(node));
@@ -604,7 +604,7 @@ mod tests {
             (HealthIssueKind::Leaderless, Severity::Critical),
             (HealthIssueKind::MixedVersions, Severity::Advice),
         ];
-        assert_eq!(troubles(&metadata, &cluster_report), expected);
+        assert_eq!(kinds(&metadata, &cluster_report), expected);
         assert_eq!(worst(&findings(&metadata, &cluster_report)), Some(Severity::Critical));
     }
 
@@ -633,7 +633,7 @@ mod tests {
             (HealthIssueKind::NodeDown, Severity::Warning),
             (HealthIssueKind::NodeDown, Severity::Warning),
         ];
-        assert_eq!(troubles(&metadata, &cluster_report), expected);
+        assert_eq!(kinds(&metadata, &cluster_report), expected);
         let found = findings(&metadata, &cluster_report);
         let what = "a majority is lost: 4 of 4 groups take no appends and no commits \
                     (t/0-1, coordinator 2, metadata)";
@@ -654,7 +654,7 @@ mod tests {
         let found = findings(&metadata, &cluster_report);
         let lost = found
             .iter()
-            .find(|finding| finding.trouble == HealthIssueKind::MajorityLost)
+            .find(|finding| finding.kind == HealthIssueKind::MajorityLost)
             .expect("it is told");
         assert!(lost.what.contains("(t/0"), "{}", lost.what);
         assert!(!lost.what.contains("metadata"), "{}", lost.what);
@@ -690,7 +690,7 @@ mod tests {
         let mut descriptions = |occupant| {
             cluster_report.occupants.insert(only, occupant);
             let mut found = findings(&metadata, &cluster_report).into_iter();
-            found.find(|finding| finding.trouble == HealthIssueKind::NodeDown).expect("it is told")
+            found.find(|finding| finding.kind == HealthIssueKind::NodeDown).expect("it is told")
         };
         let empty = descriptions(crate::cluster_report::Occupant::EmptyNode);
         assert!(empty.what.contains("runs on an empty data directory"), "{empty:?}");
@@ -718,7 +718,7 @@ mod tests {
         let new = cluster_report.nodes.get_mut(&uuid(9)).expect("it answers");
         new.replicas.get_mut(&GroupId(1_000)).expect("it is there").leads = None;
         let first = findings(&metadata, &cluster_report).remove(0);
-        assert_eq!(first.trouble, HealthIssueKind::MajorityLost);
+        assert_eq!(first.kind, HealthIssueKind::MajorityLost);
         assert!(first.what.contains("were replaced") && first.what.contains("t/0"), "{first:?}");
         cluster_report.nodes.remove(&uuid(9));
         let down = findings(&metadata, &cluster_report)
@@ -730,10 +730,10 @@ mod tests {
     fn advice_on(
         metadata: &MetadataState,
         cluster_report: &ClusterReport,
-        trouble: HealthIssueKind,
+        kind: HealthIssueKind,
     ) -> String {
         let mut found = findings(metadata, cluster_report).into_iter();
-        found.find(|finding| finding.trouble == trouble).expect("it is told").advice
+        found.find(|finding| finding.kind == kind).expect("it is told").advice
     }
 
     #[test]
@@ -748,17 +748,17 @@ mod tests {
             cluster_report.occupants.insert(only, crate::cluster_report::Occupant::EmptyNode);
             let all = std::iter::once(only).chain(cluster_report.nodes.keys().copied());
             let nodes = all.skip(skip).take(count).collect();
-            let place = crate::metadata::PlaceGroup {
+            let placement = crate::metadata::PlaceGroup {
                 group,
                 expected: vec![only],
                 nodes,
                 removal_of: None,
             };
             let at = RaftPosition { term: 1, index: 2 };
-            let outcome = metadata.apply(at, &MetadataCommand::PlaceGroup(place));
+            let outcome = metadata.apply(at, &MetadataCommand::PlaceGroup(placement));
             assert_eq!(outcome, crate::metadata::MetadataOutcome::Placed);
             let first = findings(&metadata, &cluster_report).remove(0);
-            assert_eq!(first.trouble, HealthIssueKind::MajorityLost);
+            assert_eq!(first.kind, HealthIssueKind::MajorityLost);
             assert!(first.what.contains("(t/0"), "{first:?}");
             let start = format!("start nodes {}, with", metadata.nodes()[&only].label);
             assert!(first.advice.starts_with(&start), "{first:?}");
@@ -816,10 +816,10 @@ mod tests {
     fn leaders_all_on_one_node_are_reported_with_the_command_that_spreads_them() {
         let metadata = cluster_of(|_| "0.2.0", 3, 9);
         let mut cluster_report = healthy_report(&metadata);
-        assert_eq!(troubles(&metadata, &cluster_report), []);
+        assert_eq!(kinds(&metadata, &cluster_report), []);
         led_by(&mut cluster_report, 2);
         assert_eq!(
-            troubles(&metadata, &cluster_report),
+            kinds(&metadata, &cluster_report),
             [(HealthIssueKind::LeadersUneven, Severity::Advice)]
         );
         let found = findings(&metadata, &cluster_report);
@@ -846,7 +846,7 @@ mod tests {
             (HealthIssueKind::CutOff, Severity::Warning),
             (HealthIssueKind::DiskSlow, Severity::Advice),
         ];
-        assert_eq!(troubles(&metadata, &cluster_report), expected);
+        assert_eq!(kinds(&metadata, &cluster_report), expected);
     }
 
     #[test]
@@ -867,7 +867,7 @@ mod tests {
         let found = reported_by(true, 3_600_000);
         assert_eq!(found.len(), 1);
         assert_eq!(
-            (found[0].trouble, found[0].severity),
+            (found[0].kind, found[0].severity),
             (HealthIssueKind::TimeAhead, Severity::Warning)
         );
         assert!(found[0].what.contains("3600 s ahead of the clock (t/1)"), "{}", found[0].what);
@@ -895,7 +895,7 @@ mod tests {
     fn a_table_that_evicts_stays_healthy_and_a_nearly_full_one_stops_no_upgrade() {
         let metadata = cluster(|_| "0.2.0", 3);
         let mut cluster_report = healthy_report(&metadata);
-        for (table, used, trouble, unhealthy) in [
+        for (table, used, kind, unhealthy) in [
             (Table::Producers, 100, HealthIssueKind::TableEvicts, [false, false]),
             (Table::EventIds, 100, HealthIssueKind::TableEvicts, [false, false]),
             (Table::Keys, 80, HealthIssueKind::TableFull, [false, true]),
@@ -905,7 +905,7 @@ mod tests {
             cluster_report.nodes.get_mut(&uuid(1)).expect("it answers").tables = vec![usage];
             let found = findings(&metadata, &cluster_report).pop().expect("a finding");
             let levels = [FeatureLevel::EVENTS, FeatureLevel::SETTINGS];
-            assert_eq!(found.trouble, trouble);
+            assert_eq!(found.kind, kind);
             assert_eq!(levels.map(|level| found.is_unhealthy(level)), unhealthy, "{found:?}");
         }
     }
@@ -915,7 +915,7 @@ mod tests {
         let metadata = cluster(|_| "0.2.0", 1);
         let cluster_report = healthy_report(&metadata);
         assert_eq!(
-            troubles(&metadata, &cluster_report),
+            kinds(&metadata, &cluster_report),
             [(HealthIssueKind::ReplicationLow, Severity::Advice)]
         );
         let first = metadata.groups()[&GroupId(1_000)].replicas[0].node;

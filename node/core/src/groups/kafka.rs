@@ -346,12 +346,14 @@ mod tests {
         assert_eq!(epoch_of(Generation(0)), 0);
         for current in [1, 7, EPOCHS, EPOCHS + 1, 5 * EPOCHS + 3] {
             for ago in [0, 1, 6, EPOCHS - 1] {
-                let Some(told) = u64::checked_sub(current, ago).filter(|told| *told > 0) else {
+                let Some(reported) =
+                    u64::checked_sub(current, ago).filter(|reported| *reported > 0)
+                else {
                     continue;
                 };
-                let epoch = epoch_of(Generation(told));
+                let epoch = epoch_of(Generation(reported));
                 assert!(epoch > 0);
-                assert_eq!(generation_of(epoch, Generation(current)), Generation(told));
+                assert_eq!(generation_of(epoch, Generation(current)), Generation(reported));
             }
         }
     }

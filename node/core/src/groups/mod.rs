@@ -226,7 +226,7 @@ impl GroupTable {
 
     /// Whether an eighth of the table is free, so that optional data may be stored.
     #[must_use]
-    pub fn has_room(&self) -> bool {
+    pub fn has_spare_capacity(&self) -> bool {
         self.bytes < GROUP_TABLE_BYTES_MAX / 8 * 7
     }
 

@@ -281,7 +281,7 @@ impl MetadataCommand {
                 node.write(writer);
                 node_state.write(writer);
             }
-            MetadataCommand::PlaceGroup(place) => place.write(writer),
+            MetadataCommand::PlaceGroup(placement) => placement.write(writer),
             MetadataCommand::RemoveNode { node } => node.write(writer),
             MetadataCommand::SetRack { node, rack } => {
                 node.write(writer);

@@ -118,15 +118,15 @@ impl MetadataState {
         }
     }
 
-    pub(super) fn place_group(&mut self, place: &PlaceGroup) -> MetadataOutcome {
-        match self.check_placement(place) {
+    pub(super) fn place_group(&mut self, placement: &PlaceGroup) -> MetadataOutcome {
+        match self.check_placement(placement) {
             Err(fault) => return MetadataOutcome::NotPlaced { fault },
             Ok(true) => return MetadataOutcome::Placed,
             Ok(false) => {}
         }
-        let old = self.groups.get(&place.group).map(|group| group.replicas.clone());
+        let old = self.groups.get(&placement.group).map(|group| group.replicas.clone());
         let old = old.expect("it was just checked");
-        let new: Vec<Replica> = place
+        let new: Vec<Replica> = placement
             .nodes
             .iter()
             .map(|node| {
@@ -138,11 +138,11 @@ impl MetadataState {
                 })
             })
             .collect();
-        let group = self.groups.get_mut(&place.group).expect("it was just there");
-        let leaves = old.into_iter().filter(|replica| !place.nodes.contains(&replica.node));
+        let group = self.groups.get_mut(&placement.group).expect("it was just there");
+        let leaves = old.into_iter().filter(|replica| !placement.nodes.contains(&replica.node));
         group.retiring.extend(leaves);
         group.replicas = new;
-        self.update_replication_factor(place.group);
+        self.update_replication_factor(placement.group);
         MetadataOutcome::Placed
     }
 
@@ -161,17 +161,17 @@ impl MetadataState {
     }
 
     /// Validates a move. Returns `true` if the replicas are already on the requested nodes.
-    fn check_placement(&self, place: &PlaceGroup) -> Result<bool, PlacementError> {
-        if place.group == GroupId::METADATA {
+    fn check_placement(&self, placement: &PlaceGroup) -> Result<bool, PlacementError> {
+        if placement.group == GroupId::METADATA {
             return Err(PlacementError::Metadata);
         }
-        let group = self.groups.get(&place.group).filter(|group| !group.is_deleted());
+        let group = self.groups.get(&placement.group).filter(|group| !group.is_deleted());
         let group = group.ok_or(PlacementError::Changed)?;
         let now: Vec<NodeUuid> = group.replicas.iter().map(|replica| replica.node).collect();
-        if now == place.nodes {
+        if now == placement.nodes {
             return Ok(true);
         }
-        if now != place.expected {
+        if now != placement.expected {
             return Err(PlacementError::Changed);
         }
         if !group.retiring.is_empty() {
@@ -180,21 +180,21 @@ impl MetadataState {
         let is_leaving = |node: &NodeUuid| {
             self.nodes.get(node).is_some_and(|record| record.node_state == NodeState::Removing)
         };
-        if place.removal_of.is_some_and(|node| !is_leaving(&node)) {
+        if placement.removal_of.is_some_and(|node| !is_leaving(&node)) {
             return Err(PlacementError::Changed);
         }
-        let distinct: BTreeSet<&NodeUuid> = place.nodes.iter().collect();
+        let distinct: BTreeSet<&NodeUuid> = placement.nodes.iter().collect();
         let takes = |node: &NodeUuid| {
             now.contains(node)
                 || self.nodes.get(node).is_some_and(|record| {
                     record.is_member() && record.node_state != NodeState::Removing
                 })
         };
-        if distinct.len() != place.nodes.len() || !place.nodes.iter().all(takes) {
+        if distinct.len() != placement.nodes.len() || !placement.nodes.iter().all(takes) {
             return Err(PlacementError::Node);
         }
-        let more = matches!(place.nodes.len(), 3 | 5) && place.nodes.len() > now.len();
-        if place.nodes.len() != now.len() && !more {
+        let more = matches!(placement.nodes.len(), 3 | 5) && placement.nodes.len() > now.len();
+        if placement.nodes.len() != now.len() && !more {
             return Err(PlacementError::Count);
         }
         Ok(false)

@@ -208,7 +208,7 @@ impl MetadataState {
             MetadataCommand::SetNodeState { node, node_state } => {
                 self.set_node_state(*node, *node_state)
             }
-            MetadataCommand::PlaceGroup(place) => self.place_group(place),
+            MetadataCommand::PlaceGroup(placement) => self.place_group(placement),
             MetadataCommand::RemoveNode { node } => self.remove_node(*node),
             MetadataCommand::SetRack { node, rack } => self.set_rack(*node, rack.as_ref()),
             MetadataCommand::SetMoreAddresses { node, addresses } => {

@@ -12,7 +12,7 @@ use crate::ids::{GroupId, NodeUuid, RackName};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Move {
     /// The command to propose.
-    pub place: PlaceGroup,
+    pub placement: PlaceGroup,
     pub from: NodeUuid,
     pub to: NodeUuid,
 }
@@ -70,8 +70,8 @@ impl MetadataState {
             let expected: Vec<NodeUuid> =
                 group.replicas.iter().map(|replica| replica.node).collect();
             let nodes = moved(&expected, from, to);
-            let place = PlaceGroup { group: *id, expected, nodes, removal_of: Some(from) };
-            moves.push(Move { place, from, to });
+            let placement = PlaceGroup { group: *id, expected, nodes, removal_of: Some(from) };
+            moves.push(Move { placement, from, to });
         }
         moves
     }

@@ -19,7 +19,7 @@ use crate::ids::{GroupId, NodeLabel, NodeUuid, RackName};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
     /// The command to propose.
-    pub place: PlaceGroup,
+    pub placement: PlaceGroup,
     /// The size of one replica, in bytes.
     pub bytes: u64,
 }
@@ -28,7 +28,7 @@ impl Change {
     /// The number of new replicas that the change creates.
     #[must_use]
     pub fn replicas_made(&self) -> usize {
-        self.place.nodes.iter().filter(|node| !self.place.expected.contains(node)).count()
+        self.placement.nodes.iter().filter(|node| !self.placement.expected.contains(node)).count()
     }
 }
 
@@ -68,8 +68,8 @@ pub fn rebalance(
         let now = metadata.groups().get(&group)?;
         let expected: Vec<NodeUuid> = now.replicas.iter().map(|replica| replica.node).collect();
         let bytes = planner.bytes.get(&group).copied().unwrap_or(0);
-        let place = PlaceGroup { group, expected, nodes, removal_of: None };
-        (place.expected != place.nodes).then_some(Change { place, bytes })
+        let placement = PlaceGroup { group, expected, nodes, removal_of: None };
+        (placement.expected != placement.nodes).then_some(Change { placement, bytes })
     });
     changes.collect()
 }

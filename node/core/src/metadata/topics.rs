@@ -251,13 +251,13 @@ impl MetadataState {
         let first = self.group_next.0;
         self.group_next = GroupId(first + count);
         let mut placement = Placement::new(self.loads());
-        let place = |(index, id)| {
+        let new_partition = |(index, id)| {
             let kind = GroupKind::Partition { topic, index };
             let chosen = assigned.next().map_or(&[][..], Vec::as_slice);
             let group = self.new_group(kind, placement.place_with(chosen, replicas));
             self.groups.insert(GroupId(id), group);
             GroupId(id)
         };
-        numbers.zip(first..).map(place).collect()
+        numbers.zip(first..).map(new_partition).collect()
     }
 }

@@ -138,10 +138,10 @@ impl KeyTable {
         if u32::try_from(keys.records.len()) != Ok(record_count) {
             return Some(BatchOutcome::Malformed);
         }
-        for (place, expected) in (0..).zip(&keys.expected) {
+        for (index, expected) in (0..).zip(&keys.expected) {
             let version = self.get(expected.key).map_or(0, |head| head.version);
             if version != expected.version {
-                return Some(BatchOutcome::VersionConflict { place, version });
+                return Some(BatchOutcome::VersionConflict { index, version });
             }
         }
         let is_full = self.len() + keys.records.len() > KEYS_MAX && {
@@ -269,10 +269,10 @@ mod tests {
     #[test]
     fn the_first_condition_that_does_not_hold_is_named_with_the_actual_version() {
         let table = table(&[("a", 0), ("b", 1), ("a", 2)]);
-        let judge = |expected: &[(&str, u64)]| table.rejection(&batch(&["a"], expected), 1);
-        assert_eq!(judge(&[("a", 2), ("b", 1), ("c", 0)]), None);
-        let conflict = BatchOutcome::VersionConflict { place: 1, version: 1 };
-        assert_eq!(judge(&[("a", 2), ("b", 0), ("c", 7)]), Some(conflict));
+        let rejection = |expected: &[(&str, u64)]| table.rejection(&batch(&["a"], expected), 1);
+        assert_eq!(rejection(&[("a", 2), ("b", 1), ("c", 0)]), None);
+        let conflict = BatchOutcome::VersionConflict { index: 1, version: 1 };
+        assert_eq!(rejection(&[("a", 2), ("b", 0), ("c", 7)]), Some(conflict));
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub enum BatchOutcome {
     /// An expected version of a key is not the actual one.
     VersionConflict {
         /// The index of the failed condition in the batch, from 0.
-        place: u32,
+        index: u32,
         /// The key's actual version when the batch was applied.
         version: u64,
     },

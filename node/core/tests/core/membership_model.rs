@@ -101,10 +101,10 @@ fn remove_to_the_end(state: &mut MetadataState, number: u64) {
     for _ in 0..1_000 {
         for next in state.next_moves(3, |_| true) {
             assert_eq!(
-                apply(state, &MetadataCommand::PlaceGroup(next.place.clone())),
+                apply(state, &MetadataCommand::PlaceGroup(next.placement.clone())),
                 MetadataOutcome::Placed
             );
-            settle(state, next.place.group);
+            settle(state, next.placement.group);
         }
         let left = apply(state, &MetadataCommand::RemoveNode { node: uuid(number) });
         if left == MetadataOutcome::NodeRemoved {
@@ -209,18 +209,18 @@ fn a_cancelled_removal_undoes_the_moves_in_progress() {
     let moves = state.next_moves(5, |_| true);
     assert_eq!(moves.len(), 5);
     for next in &moves {
-        apply(&mut state, &MetadataCommand::PlaceGroup(next.place.clone()));
+        apply(&mut state, &MetadataCommand::PlaceGroup(next.placement.clone()));
     }
     assert_eq!(state.moves_under_way(), 5);
-    let settled = moves[0].place.group;
+    let settled = moves[0].placement.group;
     settle(&mut state, settled);
     assert_eq!(set_state(&mut state, 1, NodeState::Active), MetadataOutcome::NodeStateSet);
     for next in &moves[1..] {
-        let group = &state.groups()[&next.place.group];
+        let group = &state.groups()[&next.placement.group];
         let ids = |replicas: &[node_core::metadata::Replica]| {
             replicas.iter().map(|replica| replica.id).collect::<BTreeSet<_>>()
         };
-        assert_eq!(ids(&group.replicas), ids(&before[&next.place.group].replicas));
+        assert_eq!(ids(&group.replicas), ids(&before[&next.placement.group].replicas));
         assert_eq!(group.retiring.len(), 1);
         assert_eq!(group.retiring[0].node, next.to);
     }
@@ -269,11 +269,13 @@ fn a_move_that_arrives_after_its_removal_was_cancelled_is_refused() {
     let node_state = |node, node_state| MetadataCommand::SetNodeState { node, node_state };
     apply(&mut state, &node_state(leaves, NodeState::Removing));
     let moves = state.next_moves(99, |_| true);
-    let late =
-        moves.iter().find(|planned| planned.place.group == GROUP).expect("it has a replica there");
+    let late = moves
+        .iter()
+        .find(|planned| planned.placement.group == GROUP)
+        .expect("it has a replica there");
     let before = nodes_of(&state, GROUP);
     apply(&mut state, &node_state(leaves, NodeState::Active));
-    let outcome = apply(&mut state, &MetadataCommand::PlaceGroup(late.place.clone()));
+    let outcome = apply(&mut state, &MetadataCommand::PlaceGroup(late.placement.clone()));
     assert_eq!(outcome, MetadataOutcome::NotPlaced { fault: PlacementError::Changed });
     assert_eq!(nodes_of(&state, GROUP), before);
 }
@@ -291,10 +293,10 @@ fn a_replica_goes_to_a_rack_that_its_group_is_not_in() {
     settle(&mut state, GROUP);
     set_state(&mut state, 3, NodeState::Removing);
     let moves = state.next_moves(99, |_| true);
-    let next = moves.iter().find(|next| next.place.group == GROUP).unwrap();
+    let next = moves.iter().find(|next| next.placement.group == GROUP).unwrap();
     assert_eq!((next.from, next.to), (uuid(3), uuid(5)), "racks a and b are taken");
     let moves = state.next_moves(99, |node| node != uuid(5));
-    let next = moves.iter().find(|next| next.place.group == GROUP).unwrap();
+    let next = moves.iter().find(|next| next.placement.group == GROUP).unwrap();
     assert_eq!(next.to, uuid(4), "better in a taken rack than nowhere");
 }
 
@@ -325,7 +327,7 @@ proptest! {
                 3 => {
                     let moves = state.next_moves(2, |_| true);
                     for next in moves {
-                        let outcome = apply(&mut state, &MetadataCommand::PlaceGroup(next.place));
+                        let outcome = apply(&mut state, &MetadataCommand::PlaceGroup(next.placement));
                         prop_assert_eq!(outcome, MetadataOutcome::Placed);
                     }
                 }

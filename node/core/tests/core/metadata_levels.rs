@@ -110,7 +110,7 @@ fn the_snapshot_has_the_first_releases_bytes_until_a_level_is_finalized() {
 
 /// The commands of a node's lifecycle.
 fn life(first: NodeUuid) -> [MetadataCommand; 4] {
-    let place = PlaceGroup {
+    let placement = PlaceGroup {
         group: GroupId::COORDINATOR_FIRST,
         expected: vec![first],
         nodes: vec![node(2, 1, 2).uuid],
@@ -118,7 +118,7 @@ fn life(first: NodeUuid) -> [MetadataCommand; 4] {
     };
     [
         MetadataCommand::SetNodeState { node: first, node_state: NodeState::Removing },
-        MetadataCommand::PlaceGroup(place),
+        MetadataCommand::PlaceGroup(placement),
         MetadataCommand::RemoveNode { node: first },
         MetadataCommand::SetRack { node: first, rack: Some(RackName::new("a").unwrap()) },
     ]
@@ -324,8 +324,8 @@ fn a_topic_that_was_given_more_replicas_is_gone_when_its_founders_would_be_no_ma
     let first = state.groups()[&group].replicas[0].node;
     let others = state.nodes().keys().copied().filter(|node| *node != first);
     let nodes = std::iter::once(first).chain(others).collect();
-    let place = PlaceGroup { group, expected: vec![first], nodes, removal_of: None };
-    let placed = apply(&mut state, &MetadataCommand::PlaceGroup(place));
+    let placement = PlaceGroup { group, expected: vec![first], nodes, removal_of: None };
+    let placed = apply(&mut state, &MetadataCommand::PlaceGroup(placement));
     assert_eq!(placed, MetadataOutcome::Placed);
     delete(&mut state, 1);
     // The two added replicas may never have joined the Raft group.

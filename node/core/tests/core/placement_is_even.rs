@@ -23,10 +23,10 @@ fn place(loads: &mut [NodeLoad], groups: u32, replication: u32) -> Vec<Vec<NodeU
     let mut placement = Placement::new(loads.iter().copied());
     let placed: Vec<Vec<NodeUuid>> = (0..groups).map(|_| placement.place(replication)).collect();
     for group in &placed {
-        for (place, node) in group.iter().enumerate() {
+        for (index, node) in group.iter().enumerate() {
             let load = loads.iter_mut().find(|load| load.node == *node).expect("of these");
             load.replicas += 1;
-            load.leaders += u32::from(place == 0);
+            load.leaders += u32::from(index == 0);
         }
     }
     placed

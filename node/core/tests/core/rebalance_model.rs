@@ -62,8 +62,8 @@ fn grown(joined: u64, partitions: u32, factor: u32) -> MetadataState {
 
 fn set_racks(state: &mut MetadataState, racks: u64) {
     let nodes: Vec<NodeUuid> = state.members().map(|(node, _)| node).collect();
-    for (place, node) in (0..).zip(nodes) {
-        let rack = Some(RackName::new(format!("rack-{}", place % racks)).unwrap());
+    for (index, node) in (0..).zip(nodes) {
+        let rack = Some(RackName::new(format!("rack-{}", index % racks)).unwrap());
         apply(state, &MetadataCommand::SetRack { node, rack });
     }
 }
@@ -78,9 +78,9 @@ fn plan(state: &MetadataState, replication: usize) -> Vec<Change> {
 
 fn carry_out(state: &mut MetadataState, changes: &[Change]) {
     for change in changes {
-        let place = MetadataCommand::PlaceGroup(change.place.clone());
-        assert_eq!(apply(state, &place), MetadataOutcome::Placed);
-        let group = change.place.group;
+        let placement = MetadataCommand::PlaceGroup(change.placement.clone());
+        assert_eq!(apply(state, &placement), MetadataOutcome::Placed);
+        let group = change.placement.group;
         let gone: Vec<ReplicaId> =
             state.groups()[&group].retiring.iter().map(|replica| replica.id).collect();
         apply(state, &MetadataCommand::ReplicasSettled { group, gone });
@@ -92,10 +92,10 @@ fn held(state: &MetadataState) -> BTreeMap<NodeUuid, (u32, u32)> {
     let mut held: BTreeMap<NodeUuid, (u32, u32)> =
         state.members().map(|(node, _)| (node, (0, 0))).collect();
     for (_, group) in state.groups().iter().filter(|(id, _)| **id != GroupId::METADATA) {
-        for (place, replica) in group.replicas.iter().enumerate() {
+        for (index, replica) in group.replicas.iter().enumerate() {
             let counts = held.get_mut(&replica.node).unwrap();
             counts.0 += 1;
-            counts.1 += u32::from(place == 0);
+            counts.1 += u32::from(index == 0);
         }
     }
     held
@@ -124,7 +124,7 @@ fn a_node_that_joined_empty_gets_its_share_and_nobody_else_moves() {
     let made: Vec<NodeUuid> = changes
         .iter()
         .flat_map(|change| {
-            let PlaceGroup { expected, nodes, .. } = &change.place;
+            let PlaceGroup { expected, nodes, .. } = &change.placement;
             nodes.iter().copied().filter(|node| !expected.contains(node)).collect::<Vec<_>>()
         })
         .collect();
@@ -164,8 +164,8 @@ fn a_drained_node_keeps_replicas_and_is_preferred_by_no_group() {
 fn a_group_that_is_being_moved_is_left_alone() {
     let mut state = grown(1, 3, 3);
     let change = plan(&state, 0).remove(0);
-    apply(&mut state, &MetadataCommand::PlaceGroup(change.place.clone()));
-    assert!(plan(&state, 0).iter().all(|other| other.place.group != change.place.group));
+    apply(&mut state, &MetadataCommand::PlaceGroup(change.placement.clone()));
+    assert!(plan(&state, 0).iter().all(|other| other.placement.group != change.placement.group));
 }
 
 proptest! {
@@ -186,15 +186,15 @@ proptest! {
         counts.sort_unstable_by(|a, b| b.cmp(a));
         let needed: u32 = (0..)
             .zip(counts)
-            .map(|(place, count)| count.saturating_sub(share + u32::from(place < rest)))
+            .map(|(index, count)| count.saturating_sub(share + u32::from(index < rest)))
             .sum();
 
         let changes = plan(&state, 0);
         let made: usize = changes.iter().map(Change::replicas_made).sum();
         prop_assert_eq!(u32::try_from(made).unwrap(), needed);
         for change in &changes {
-            let nodes: BTreeSet<&NodeUuid> = change.place.nodes.iter().collect();
-            prop_assert_eq!(nodes.len(), change.place.expected.len());
+            let nodes: BTreeSet<&NodeUuid> = change.placement.nodes.iter().collect();
+            prop_assert_eq!(nodes.len(), change.placement.expected.len());
         }
         carry_out(&mut state, &changes);
         let after = held(&state);
@@ -215,7 +215,7 @@ proptest! {
         set_racks(&mut state, racks);
         let changes = plan(&state, 0);
         for change in &changes {
-            let PlaceGroup { expected, nodes, .. } = &change.place;
+            let PlaceGroup { expected, nodes, .. } = &change.placement;
             prop_assert!(spread(&state, nodes) >= spread(&state, expected));
         }
         carry_out(&mut state, &changes);

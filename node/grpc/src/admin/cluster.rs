@@ -14,7 +14,7 @@ use quipu_proto::v1;
 
 use super::super::convert;
 use node_raft::Role;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_service::access::{self, Meter};
 use node_service::error::ApiError;
 use node_service::{RequestContext, cluster};
@@ -36,8 +36,8 @@ pub(super) async fn init(
 
 pub(super) fn describe(ctx: &RequestContext) -> Result<v1::DescribeClusterResponse, ApiError> {
     let asked_node = ctx.node_ctx.label.0;
-    let member = match ctx.member() {
-        Ok(member) => member,
+    let cluster_node = match ctx.cluster_node() {
+        Ok(cluster_node) => cluster_node,
         // A node that is in no cluster responds with an empty description.
         Err(_) if !ctx.node_ctx.stop.is_cancelled() => {
             return Ok(v1::DescribeClusterResponse {
@@ -47,9 +47,9 @@ pub(super) fn describe(ctx: &RequestContext) -> Result<v1::DescribeClusterRespon
         }
         Err(error) => return Err(error),
     };
-    let load = load(&member, &member.metadata());
-    let silent = member.liveness().silent();
-    let cluster = cluster::describe(&member);
+    let load = load(&cluster_node, &cluster_node.metadata());
+    let silent = cluster_node.liveness().silent();
+    let cluster = cluster::describe(&cluster_node);
     let nodes = cluster.nodes.into_iter().map(|node| {
         let load = load.get(&node.uuid).copied().unwrap_or_default();
         v1::NodeInfo {
@@ -92,7 +92,7 @@ struct NodeLoad {
     replicas: u32,
 }
 
-fn load(member: &Member, metadata: &MetadataState) -> BTreeMap<NodeUuid, NodeLoad> {
+fn load(cluster_node: &ClusterNode, metadata: &MetadataState) -> BTreeMap<NodeUuid, NodeLoad> {
     let mut load: BTreeMap<NodeUuid, NodeLoad> = BTreeMap::new();
     for (group, record) in metadata.groups() {
         if !matches!(record.kind, GroupKind::Partition { .. }) || record.is_deleted() {
@@ -101,7 +101,7 @@ fn load(member: &Member, metadata: &MetadataState) -> BTreeMap<NodeUuid, NodeLoa
         for replica in &record.replicas {
             load.entry(replica.node).or_default().replicas += 1;
         }
-        if let Some((leader, _)) = member.leader_of(*group) {
+        if let Some((leader, _)) = cluster_node.leader_of(*group) {
             load.entry(leader.node).or_default().leaders += 1;
         }
     }
@@ -112,14 +112,14 @@ pub(super) async fn health(
     ctx: &RequestContext,
     request: &v1::HealthRequest,
 ) -> Result<v1::HealthResponse, ApiError> {
-    let member = match ctx.member() {
-        Ok(member) => member,
+    let cluster_node = match ctx.cluster_node() {
+        Ok(cluster_node) => cluster_node,
         Err(_) if !ctx.node_ctx.stop.is_cancelled() => {
             return Ok(response(vec![not_ready(ctx)], HealthCounts::default()));
         }
         Err(error) => return Err(error),
     };
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     if metadata.cluster_id().is_none() {
         return Ok(response(vec![not_ready(ctx)], HealthCounts::default()));
     }
@@ -130,9 +130,10 @@ pub(super) async fn health(
     };
     let all_send_reports = metadata.members().all(sends_reports);
     if request.all_nodes && all_send_reports {
-        let concerns = access::findings::of_all(ctx, &member).boxed();
-        let (cluster_report, concerns) = futures::join!(member.cluster_report().boxed(), concerns);
-        let metadata = member.metadata();
+        let concerns = access::findings::of_all(ctx, &cluster_node).boxed();
+        let (cluster_report, concerns) =
+            futures::join!(cluster_node.cluster_report().boxed(), concerns);
+        let metadata = cluster_node.metadata();
         let found = findings(&metadata, &cluster_report);
         return Ok(concerns
             .into_iter()
@@ -140,13 +141,13 @@ pub(super) async fn health(
     }
     let mut problems = Vec::new();
     let mut counts = HealthCounts::default();
-    check_nodes(&member, &metadata, &mut problems, &mut counts);
-    check_groups(&member, &metadata, &mut problems, &mut counts);
-    check_local_replicas(&member, &metadata, &mut problems);
-    if !member.liveness().clock_is_trusted() {
+    check_nodes(&cluster_node, &metadata, &mut problems, &mut counts);
+    check_groups(&cluster_node, &metadata, &mut problems, &mut counts);
+    check_local_replicas(&cluster_node, &metadata, &mut problems);
+    if !cluster_node.liveness().clock_is_trusted() {
         problems.push(format!(
             "the clock of node {} is far from those of the others: retention waits; set the clock",
-            member.label()
+            cluster_node.label()
         ));
     }
     let mut findings = Vec::new();
@@ -154,7 +155,7 @@ pub(super) async fn health(
         let alone = |problem: &String| v1::Finding {
             trouble: "seen_by_one".to_owned(),
             severity: v1::Severity::Warning.into(),
-            node_id: member.label().0,
+            node_id: cluster_node.label().0,
             what: problem.clone(),
             advice: "while a node of 0.1 is there, one node alone tells what it sees".to_owned(),
         };
@@ -225,7 +226,7 @@ fn response_of(
 
 fn finding_message(finding: &Finding) -> v1::Finding {
     v1::Finding {
-        trouble: finding.trouble.code().to_owned(),
+        trouble: finding.kind.code().to_owned(),
         severity: match finding.severity {
             Severity::Advice => v1::Severity::Advice,
             Severity::Warning => v1::Severity::Warning,
@@ -239,20 +240,20 @@ fn finding_message(finding: &Finding) -> v1::Finding {
 }
 
 fn check_nodes(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     problems: &mut Vec<String>,
     counts: &mut HealthCounts,
 ) {
     for (uuid, node) in metadata.members() {
-        if !member.liveness().is_alive(uuid) {
+        if !cluster_node.liveness().is_alive(uuid) {
             counts.dead_nodes += 1;
             problems.push(format!(
                 "node {} ({}) does not answer: start it, or look at its log and network; until \
                  then the groups on it survive one loss less",
                 node.label, node.address
             ));
-        } else if member.liveness().disk_low([uuid].into_iter()) {
+        } else if cluster_node.liveness().disk_low([uuid].into_iter()) {
             problems.push(format!(
                 "the disk of node {} is nearly full and its partitions take no appends: free \
                  space, shorten retention with `quipu topic set`, or give it a larger disk",
@@ -263,7 +264,7 @@ fn check_nodes(
 }
 
 fn check_groups(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     problems: &mut Vec<String>,
     counts: &mut HealthCounts,
@@ -272,8 +273,8 @@ fn check_groups(
     let mut leaderless = Vec::new();
     for (group, record) in groups {
         counts.groups += 1;
-        let is_alive = |node| member.liveness().is_alive(node);
-        let leader = member.leader_of(*group);
+        let is_alive = |node| cluster_node.liveness().is_alive(node);
+        let leader = cluster_node.leader_of(*group);
         // A leader that has lost its majority still believes that it leads, so count the live
         // voters.
         let voters = record.replicas.iter().filter(|replica| replica.voter);
@@ -296,10 +297,14 @@ fn check_groups(
 }
 
 /// Reports replicas that should run on this node, but are not open or have stopped.
-fn check_local_replicas(member: &Member, metadata: &MetadataState, problems: &mut Vec<String>) {
-    let placed = metadata.replicas_on(member.me());
+fn check_local_replicas(
+    cluster_node: &ClusterNode,
+    metadata: &MetadataState,
+    problems: &mut Vec<String>,
+) {
+    let placed = metadata.replicas_on(cluster_node.me());
     let works = |group: GroupId| {
-        let replica = member.registry().replica(group);
+        let replica = cluster_node.registry().replica(group);
         replica.is_some_and(|replica| replica.raft().summary().role != Role::Stopped)
     };
     let broken = placed.filter(|(group, _, _)| !works(*group));
@@ -307,7 +312,7 @@ fn check_local_replicas(member: &Member, metadata: &MetadataState, problems: &mu
     if !broken.is_empty() {
         problems.push(format!(
             "node {} has {} replicas that do not run ({}): if it lasts, its log says why",
-            member.label(),
+            cluster_node.label(),
             broken.len(),
             named(&broken)
         ));

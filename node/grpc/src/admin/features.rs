@@ -14,8 +14,9 @@ use node_service::route;
 pub(super) async fn describe(
     ctx: &RequestContext,
 ) -> Result<v1::DescribeFeaturesResponse, ApiError> {
-    let member = ctx.member()?;
-    let metadata = route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
+    let cluster_node = ctx.cluster_node()?;
+    let metadata =
+        route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
     let nodes = metadata.members().map(|(_, record)| {
         let supported = record.version.levels();
         v1::NodeLevels {
@@ -36,7 +37,7 @@ pub(super) async fn finalize(
     ctx: &RequestContext,
     request: &v1::FinalizeLevelRequest,
 ) -> Result<v1::FinalizeLevelResponse, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let level = match u16::try_from(request.level) {
         Ok(0) => None,
         Ok(level) => Some(FeatureLevel(level)),
@@ -44,7 +45,7 @@ pub(super) async fn finalize(
     };
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let finalized = ctx.unless_stopped(async {
-        let finalized = levels::finalize(&member, level, deadline).boxed().await;
+        let finalized = levels::finalize(&cluster_node, level, deadline).boxed().await;
         finalized.map_err(|failure| ApiError::of_level(failure, Instant::now() < deadline))
     });
     Ok(v1::FinalizeLevelResponse { level: finalized.await?.0.into() })

@@ -9,18 +9,18 @@ use node_core::metadata::MetadataState;
 use quipu_proto::v1;
 
 use node_raft::{GroupStatus, Role};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_service::RequestContext;
 use node_service::error::ApiError;
 
 pub(super) fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, ApiError> {
-    let member = ctx.member()?;
-    let metadata = member.metadata();
+    let cluster_node = ctx.cluster_node()?;
+    let metadata = cluster_node.metadata();
     let mut led = Vec::new();
     let mut closed = Vec::new();
-    for (group, record, _) in metadata.replicas_on(member.me()) {
+    for (group, record, _) in metadata.replicas_on(cluster_node.me()) {
         let name = name_of(&metadata, group, record);
-        let Some(replica) = member.registry().replica(group) else {
+        let Some(replica) = cluster_node.registry().replica(group) else {
             closed.push(name);
             continue;
         };
@@ -29,14 +29,17 @@ pub(super) fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, A
             Role::Leader => {
                 let own = replica.raft().replica();
                 let status = replica.raft().status();
-                led.push(v1::LedGroup { name, voters: lags(&member, &metadata, own, &status) });
+                led.push(v1::LedGroup {
+                    name,
+                    voters: lags(&cluster_node, &metadata, own, &status),
+                });
             }
             _ => {}
         }
     }
     Ok(v1::InspectNodeResponse {
-        node_id: member.label().0,
-        version: member.release().build.clone(),
+        node_id: cluster_node.label().0,
+        version: cluster_node.release().build.clone(),
         disk_free_bytes: ctx.node_ctx.engine.space_left().ok().flatten(),
         disk_reserve_bytes: ctx.node_ctx.config.disk_reserve_bytes,
         led,
@@ -46,7 +49,7 @@ pub(super) fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, A
 
 /// Returns how far each voter is behind the group's leader, which is the local replica.
 fn lags(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     own: ReplicaId,
     status: &GroupStatus,
@@ -60,7 +63,7 @@ fn lags(
         } else {
             matched.map(|index| end(status.last_index).saturating_sub(index + 1))
         };
-        let label = member.label_of(*node);
+        let label = cluster_node.label_of(*node);
         let label = label.or_else(|| metadata.nodes().get(node).map(|record| record.label))?;
         Some(v1::VoterLag { node_id: label.0, behind_entries: behind })
     };

@@ -9,7 +9,7 @@ use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState, Move,
 use quipu_proto::v1;
 use tokio::time::Instant;
 
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::error::ApiError;
@@ -22,19 +22,19 @@ pub(super) async fn describe(
     ctx: &RequestContext,
     request: &v1::DescribeNodesRequest,
 ) -> Result<v1::DescribeNodesResponse, ApiError> {
-    let member = ctx.member()?;
-    let metadata = member.metadata();
+    let cluster_node = ctx.cluster_node()?;
+    let metadata = cluster_node.metadata();
     let wanted: BTreeSet<u64> = request.node_ids.iter().copied().collect();
     for label in &wanted {
         known(&metadata, *label)?;
     }
-    let cluster_report = member.cluster_report().boxed().await;
+    let cluster_report = cluster_node.cluster_report().boxed().await;
     // Read the metadata again, to include changes made while the reports were collected.
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let nodes =
         metadata.members().filter(|(_, node)| wanted.is_empty() || wanted.contains(&node.label.0));
     let mut nodes: Vec<v1::NodeStatus> =
-        nodes.map(|(uuid, _)| status_of(&member, &metadata, &cluster_report, uuid)).collect();
+        nodes.map(|(uuid, _)| status_of(&cluster_node, &metadata, &cluster_report, uuid)).collect();
     nodes.sort_by_key(|node| node.node_id);
     Ok(v1::DescribeNodesResponse { nodes })
 }
@@ -51,13 +51,13 @@ pub(super) async fn resume(
     ctx: &RequestContext,
     request: &v1::ResumeNodeRequest,
 ) -> Result<v1::ResumeNodeResponse, ApiError> {
-    let member = ctx.member()?;
-    let metadata = fresh(&member).await?;
+    let cluster_node = ctx.cluster_node()?;
+    let metadata = fresh(&cluster_node).await?;
     let (node, node_state) = known(&metadata, request.node_id)?;
     if node_state == NodeState::Removing {
         return Err(is_removing(request.node_id));
     }
-    let node = Some(propose_state(&member, node, request.node_id, NodeState::Active).await?);
+    let node = Some(propose_state(&cluster_node, node, request.node_id, NodeState::Active).await?);
     Ok(v1::ResumeNodeResponse { node })
 }
 
@@ -65,26 +65,26 @@ pub(super) async fn remove(
     ctx: &RequestContext,
     request: &v1::RemoveNodeRequest,
 ) -> Result<v1::RemoveNodeResponse, ApiError> {
-    let member = ctx.member()?;
-    let metadata = fresh(&member).await?;
+    let cluster_node = ctx.cluster_node()?;
+    let metadata = fresh(&cluster_node).await?;
     let (node, _) = known(&metadata, request.node_id)?;
     if let Some(group) = metadata.would_lack_a_node(node) {
         return Err(too_few_nodes(&metadata, group, request.node_id));
     }
-    let cluster_report = member.cluster_report().boxed().await;
+    let cluster_report = cluster_node.cluster_report().boxed().await;
     let serves = |node| cluster_report.nodes.contains_key(&node);
     let planned = metadata.moves_of_removal(node, serves);
     let moves_of = |planned: &[Move]| -> Vec<v1::ReplicaMove> {
         planned.iter().map(|next| move_message(&metadata, &cluster_report, next)).collect()
     };
     if request.dry_run {
-        let mut status = status_of(&member, &metadata, &cluster_report, node);
+        let mut status = status_of(&cluster_node, &metadata, &cluster_report, node);
         status.moves_left = u32::try_from(planned.len()).unwrap_or(u32::MAX);
-        let bytes = planned.iter().map(|next| cluster_report.bytes_of(next.place.group));
+        let bytes = planned.iter().map(|next| cluster_report.bytes_of(next.placement.group));
         status.bytes_left = bytes.fold(0, u64::saturating_add);
         return Ok(v1::RemoveNodeResponse { node: Some(status), moves: moves_of(&planned) });
     }
-    let status = propose_state(&member, node, request.node_id, NodeState::Removing).await?;
+    let status = propose_state(&cluster_node, node, request.node_id, NodeState::Removing).await?;
     Ok(v1::RemoveNodeResponse { node: Some(status), moves: moves_of(&planned) })
 }
 
@@ -92,12 +92,12 @@ pub(super) async fn cancel(
     ctx: &RequestContext,
     request: &v1::CancelRemovalRequest,
 ) -> Result<v1::CancelRemovalResponse, ApiError> {
-    let member = ctx.member()?;
-    let metadata = fresh(&member).await?;
+    let cluster_node = ctx.cluster_node()?;
+    let metadata = fresh(&cluster_node).await?;
     let label = request.node_id;
     match known(&metadata, label)? {
         (node, NodeState::Removing) => {
-            let node = Some(propose_state(&member, node, label, NodeState::Active).await?);
+            let node = Some(propose_state(&cluster_node, node, label, NodeState::Active).await?);
             Ok(v1::CancelRemovalResponse { node })
         }
         _ => Err(ApiError::invalid(format!(
@@ -111,29 +111,29 @@ async fn set_state(
     label: u64,
     node_state: NodeState,
 ) -> Result<v1::NodeStatus, ApiError> {
-    let member = ctx.member()?;
-    let metadata = fresh(&member).await?;
+    let cluster_node = ctx.cluster_node()?;
+    let metadata = fresh(&cluster_node).await?;
     let (node, _) = known(&metadata, label)?;
-    propose_state(&member, node, label, node_state).await
+    propose_state(&cluster_node, node, label, node_state).await
 }
 
 /// Stores a node's new state in the metadata, and returns its status. Idempotent.
 async fn propose_state(
-    member: &Member,
+    cluster_node: &ClusterNode,
     node: NodeUuid,
     label: u64,
     node_state: NodeState,
 ) -> Result<v1::NodeStatus, ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let command = MetadataCommand::SetNodeState { node, node_state };
-    let proposed = member.propose(command, deadline).boxed().await;
+    let proposed = cluster_node.propose(command, deadline).boxed().await;
     let in_time = Instant::now() < deadline;
     let outcome = proposed.map_err(|failure| ApiError::of_proposal(failure, CHANGES, in_time))?;
-    let metadata = fresh(member).await?;
+    let metadata = fresh(cluster_node).await?;
     match outcome {
         MetadataOutcome::NodeStateSet => {
-            let cluster_report = member.cluster_report().boxed().await;
-            Ok(status_of(member, &metadata, &cluster_report, node))
+            let cluster_report = cluster_node.cluster_report().boxed().await;
+            Ok(status_of(cluster_node, &metadata, &cluster_report, node))
         }
         MetadataOutcome::ReplicationNotKept { group } => {
             Err(too_few_nodes(&metadata, group, label))
@@ -144,8 +144,8 @@ async fn propose_state(
     }
 }
 
-async fn fresh(member: &Member) -> Result<std::sync::Arc<MetadataState>, ApiError> {
-    route::fresh_metadata(member, Instant::now() + limits::CALL_WITHIN).await
+async fn fresh(cluster_node: &ClusterNode) -> Result<std::sync::Arc<MetadataState>, ApiError> {
+    route::fresh_metadata(cluster_node, Instant::now() + limits::CALL_WITHIN).await
 }
 
 fn known(metadata: &MetadataState, label: u64) -> Result<(NodeUuid, NodeState), ApiError> {
@@ -198,16 +198,16 @@ fn move_message(
 ) -> v1::ReplicaMove {
     let label = |node| metadata.nodes().get(&node).map_or(0, |node| node.label.0);
     v1::ReplicaMove {
-        what: names(metadata, &[next.place.group]).pop().unwrap_or_default(),
+        what: names(metadata, &[next.placement.group]).pop().unwrap_or_default(),
         from_node: label(next.from),
         to_node: label(next.to),
-        bytes: cluster_report.bytes_of(next.place.group),
+        bytes: cluster_report.bytes_of(next.placement.group),
     }
 }
 
 /// Builds a node's status message.
 fn status_of(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     cluster_report: &ClusterReport,
     node: NodeUuid,
@@ -235,7 +235,7 @@ fn status_of(
         unknown: status.unknown,
         moves_left: count(status.moves_left.len()),
         bytes_left: status.bytes_left,
-        waits: waits(member, metadata, cluster_report, &status.moves_left),
+        waits: waits(cluster_node, metadata, cluster_report, &status.moves_left),
     }
 }
 
@@ -261,7 +261,7 @@ fn names(metadata: &MetadataState, groups: &[GroupId]) -> Vec<String> {
 
 /// Describes what the remaining moves away from a node are waiting for.
 fn waits(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     cluster_report: &ClusterReport,
     groups: &[GroupId],
@@ -285,7 +285,7 @@ fn waits(
         };
         for replica in &record.replicas {
             let node = label(replica.node);
-            if !member.liveness().is_alive(replica.node) {
+            if !cluster_node.liveness().is_alive(replica.node) {
                 waits.push(format!("{name}: node {node} does not answer"));
                 continue;
             }

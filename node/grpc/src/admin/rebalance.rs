@@ -19,7 +19,7 @@ pub(super) async fn plan(
     ctx: &RequestContext,
     request: &v1::PlanRebalanceRequest,
 ) -> Result<v1::PlanRebalanceResponse, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let replication = match request.replication {
         factor @ (0 | 1 | 3 | 5) => usize::try_from(factor).unwrap_or(0),
         other => {
@@ -28,8 +28,8 @@ pub(super) async fn plan(
         }
     };
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let metadata = route::fresh_metadata(&member, deadline).await?;
-    let cluster_report = member.cluster_report().boxed().await;
+    let metadata = route::fresh_metadata(&cluster_node, deadline).await?;
+    let cluster_report = cluster_node.cluster_report().boxed().await;
     let serves = |node| cluster_report.nodes.contains_key(&node);
     let changes = rebalance(&metadata, replication, serves, |group| cluster_report.bytes_of(group));
     let leaders = leader_moves(&metadata, &cluster_report, &changes);
@@ -45,10 +45,10 @@ pub(super) async fn plan(
 fn change_message(metadata: &MetadataState, change: &Change) -> v1::PlannedChange {
     let labels = |nodes: &[NodeUuid]| nodes.iter().map(|node| label(metadata, *node)).collect();
     v1::PlannedChange {
-        group: change.place.group.0,
-        what: name(metadata, change.place.group),
-        from_nodes: labels(&change.place.expected),
-        to_nodes: labels(&change.place.nodes),
+        group: change.placement.group.0,
+        what: name(metadata, change.placement.group),
+        from_nodes: labels(&change.placement.expected),
+        to_nodes: labels(&change.placement.nodes),
         bytes: change.bytes,
         replicas_made: u32::try_from(change.replicas_made()).unwrap_or(u32::MAX),
     }
@@ -61,7 +61,7 @@ fn leader_moves(
     cluster_report: &ClusterReport,
     changes: &[Change],
 ) -> Vec<v1::LeaderMove> {
-    let changed: BTreeSet<GroupId> = changes.iter().map(|change| change.place.group).collect();
+    let changed: BTreeSet<GroupId> = changes.iter().map(|change| change.placement.group).collect();
     let stay = metadata.groups().iter().filter(|(id, group)| {
         **id != GroupId::METADATA
             && !group.is_deleted()
@@ -88,17 +88,17 @@ pub(super) async fn place(
     ctx: &RequestContext,
     request: &v1::PlaceReplicasRequest,
 ) -> Result<v1::PlaceReplicasResponse, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let metadata = route::fresh_metadata(&member, deadline).await?;
+    let metadata = route::fresh_metadata(&cluster_node, deadline).await?;
     let group = GroupId(request.group);
-    let place = PlaceGroup {
+    let placement = PlaceGroup {
         group,
         expected: nodes(&metadata, &request.expected_nodes)?,
         nodes: nodes(&metadata, &request.nodes)?,
         removal_of: None,
     };
-    replicas::place(&member, place, &name(&metadata, group), deadline).await?;
+    replicas::place(&cluster_node, placement, &name(&metadata, group), deadline).await?;
     Ok(v1::PlaceReplicasResponse {})
 }
 
@@ -106,10 +106,10 @@ pub(super) async fn move_replicas(
     ctx: &RequestContext,
     request: &v1::MoveReplicasRequest,
 ) -> Result<v1::MoveReplicasResponse, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let name = names::partition(&request.topic, request.partition)?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    replicas::reassign(&member, &name, &request.nodes, deadline).await?;
+    replicas::reassign(&cluster_node, &name, &request.nodes, deadline).await?;
     Ok(v1::MoveReplicasResponse {})
 }
 

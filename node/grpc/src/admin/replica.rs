@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use super::super::convert;
 use node_raft::Role;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_replica::partition::{Partition, PartitionView};
 use node_runtime::limits;
 use node_service::RequestContext;
@@ -23,19 +23,19 @@ pub(super) async fn describe(
     ctx: &RequestContext,
     request: &v1::DescribeReplicaRequest,
 ) -> Result<v1::DescribeReplicaResponse, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let name = names::partition(&request.topic, request.partition)?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let (group, metadata) = group_of(&member, &name, deadline).await?;
-    let Some(partition) = member.registry().partition(group) else {
-        return Err(not_here(&member, &metadata, group, &name));
+    let (group, metadata) = group_of(&cluster_node, &name, deadline).await?;
+    let Some(partition) = cluster_node.registry().partition(group) else {
+        return Err(not_here(&cluster_node, &metadata, group, &name));
     };
     let summary = partition.raft().summary();
     let view = partition.view();
     let offset = request.at_offset.unwrap_or(view.high_watermark);
     let hash = hash_at(&partition, &view, offset).await;
     Ok(v1::DescribeReplicaResponse {
-        node_id: member.label().0,
+        node_id: cluster_node.label().0,
         replica_id: partition.replica().0,
         role: role_name(summary.role).to_owned(),
         term: summary.term,
@@ -74,9 +74,9 @@ pub(super) async fn move_leader(
     ctx: &RequestContext,
     request: &v1::MoveLeaderRequest,
 ) -> Result<v1::MoveLeaderResponse, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let (group, name, metadata) = requested_group(&member, request, deadline).await?;
+    let (group, name, metadata) = requested_group(&cluster_node, request, deadline).await?;
     let to = target(&metadata, group, &name, NodeLabel(request.to_node))?;
     if metadata.nodes().get(&to).is_some_and(|node| !node.node_state.takes_leaderships()) {
         let label = request.to_node;
@@ -85,23 +85,23 @@ pub(super) async fn move_leader(
              `quipu node status {label}`"
         )));
     }
-    replicas::move_leader(&member, group, &name, to, deadline).await?;
+    replicas::move_leader(&cluster_node, group, &name, to, deadline).await?;
     Ok(v1::MoveLeaderResponse {})
 }
 
 /// Resolves a request's group, and returns its id, its display name and the metadata used.
 async fn requested_group(
-    member: &Member,
+    cluster_node: &ClusterNode,
     request: &v1::MoveLeaderRequest,
     deadline: Instant,
 ) -> Result<(GroupId, String, Arc<MetadataState>), ApiError> {
     let group = GroupId(request.group);
     if request.group == 0 {
         let name = names::partition(&request.topic, request.partition)?;
-        let (group, metadata) = group_of(member, &name, deadline).await?;
+        let (group, metadata) = group_of(cluster_node, &name, deadline).await?;
         return Ok((group, name.to_string(), metadata));
     }
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let record = metadata.groups().get(&group).filter(|record| !record.is_deleted());
     let name = record.map(|record| name_of(&metadata, group, record));
     let name =
@@ -111,12 +111,12 @@ async fn requested_group(
 
 /// Returns a partition's Raft group, and the metadata used.
 async fn group_of(
-    member: &Member,
+    cluster_node: &ClusterNode,
     name: &TopicPartition,
     deadline: Instant,
 ) -> Result<(GroupId, Arc<MetadataState>), ApiError> {
     let partition = [(&name.topic, name.number)];
-    let metadata = route::partitions_exist(member, partition.into_iter(), deadline).await?;
+    let metadata = route::partitions_exist(cluster_node, partition.into_iter(), deadline).await?;
     let group = metadata.partition_group(&name.topic, name.number);
     let group = group.expect("it was just found to be there");
     Ok((group, metadata))
@@ -141,18 +141,19 @@ fn target(
 }
 
 fn not_here(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     group: GroupId,
     name: &TopicPartition,
 ) -> ApiError {
     let record = metadata.groups().get(&group);
-    let placed = record
-        .is_some_and(|record| record.replicas.iter().any(|replica| replica.node == member.me()));
+    let placed = record.is_some_and(|record| {
+        record.replicas.iter().any(|replica| replica.node == cluster_node.me())
+    });
     if placed {
         return ApiError::stale(format!("this node has not opened its replica of {name} yet"));
     }
-    let label = member.label();
+    let label = cluster_node.label();
     let holders = holders(metadata, group);
     let message = format!("node {label} has no replica of {name}; {holders}");
     ApiError::new(ErrorCode::UnknownPartition, message)

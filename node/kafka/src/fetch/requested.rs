@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::errors;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::names::{self, TopicPartition};
@@ -32,16 +32,16 @@ pub(super) struct RequestedPartitions {
 
 impl RequestedPartitions {
     pub(super) async fn of(ctx: &RequestContext, topics: Vec<FetchTopic>, version: i16) -> Self {
-        let member = ctx.member().map_err(|api_error| errors::of_read(&api_error));
-        let by_id = match &member {
-            Ok(member) if version >= 13 => names_by_id(member, &topics).await,
+        let cluster_node = ctx.cluster_node().map_err(|api_error| errors::of_read(&api_error));
+        let by_id = match &cluster_node {
+            Ok(cluster_node) if version >= 13 => names_by_id(cluster_node, &topics).await,
             _ => BTreeMap::new(),
         };
         let mut targets = Self::default();
         let mut topic_at = BTreeMap::new();
         let mut partition_at = BTreeMap::new();
         for FetchTopic { topic, topic_id, partitions, .. } in topics {
-            let name = match (&member, version) {
+            let name = match (&cluster_node, version) {
                 (Err(error), _) => Err(*error),
                 (_, 13..) => {
                     by_id.get(&topic_id).cloned().flatten().ok_or(ResponseError::UnknownTopicId)
@@ -64,8 +64,8 @@ impl RequestedPartitions {
                 }
             }
         }
-        if let Ok(member) = &member {
-            targets.refuse_unknown(ctx, member).await;
+        if let Ok(cluster_node) = &cluster_node {
+            targets.refuse_unknown(ctx, cluster_node).await;
         }
         targets
     }
@@ -91,11 +91,11 @@ impl RequestedPartitions {
     }
 
     /// Marks unknown partitions as failed, after refreshing the metadata, which may be stale.
-    async fn refuse_unknown(&mut self, ctx: &RequestContext, member: &Member) {
+    async fn refuse_unknown(&mut self, ctx: &RequestContext, cluster_node: &ClusterNode) {
         let lacks = |metadata: &MetadataState, name: &TopicPartition| {
             metadata.partition_group(&name.topic, name.number).is_none()
         };
-        let local = member.metadata();
+        let local = cluster_node.metadata();
         if !self
             .partitions
             .iter()
@@ -104,7 +104,7 @@ impl RequestedPartitions {
             return;
         }
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let (metadata, error) = match route::fresh_metadata(member, deadline).await {
+        let (metadata, error) = match route::fresh_metadata(cluster_node, deadline).await {
             Ok(fresh) => (fresh, ResponseError::UnknownTopicOrPartition),
             Err(api_error) => (local, errors::of_read(&api_error)),
         };
@@ -119,7 +119,10 @@ impl RequestedPartitions {
 }
 
 /// Maps topic ids to names, since version 13 of the request has only ids.
-async fn names_by_id(member: &Member, topics: &[FetchTopic]) -> BTreeMap<Uuid, Option<TopicName>> {
+async fn names_by_id(
+    cluster_node: &ClusterNode,
+    topics: &[FetchTopic],
+) -> BTreeMap<Uuid, Option<TopicName>> {
     let look_up = |metadata: &MetadataState| {
         let mut names = BTreeMap::from_iter(topics.iter().map(|topic| (topic.topic_id, None)));
         for (name, topic) in metadata.topics() {
@@ -129,10 +132,10 @@ async fn names_by_id(member: &Member, topics: &[FetchTopic]) -> BTreeMap<Uuid, O
         }
         names
     };
-    let names = look_up(&member.metadata());
+    let names = look_up(&cluster_node.metadata());
     if names.values().all(Option::is_some) {
         return names;
     }
     let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
-    route::fresh_metadata(member, deadline).await.map_or(names, |fresh| look_up(&fresh))
+    route::fresh_metadata(cluster_node, deadline).await.map_or(names, |fresh| look_up(&fresh))
 }

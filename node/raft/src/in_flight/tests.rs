@@ -67,7 +67,7 @@ async fn first_replica(followers: [Follower; 2]) -> RaftGroup {
     let how = OpenLog { keeps_committed: true, repairs: false };
     let log = open_log(&context, GROUP, how).await.expect("an empty disk");
     let machine = Box::new(BareMachine::with_snapshots(GROUP, engine));
-    open_group(&context, (GROUP, ReplicaId(1)), log, machine).await.expect("an empty disk")
+    open_group(&context, GROUP, ReplicaId(1), log, machine).await.expect("an empty disk")
 }
 
 /// Reads and writes rely on the age of the last quorum acknowledgement, as openraft measures it.

@@ -330,7 +330,7 @@ impl PeerLink {
         self.within(deadline, client.join(request)).await
     }
 
-    pub async fn beat(
+    pub async fn heartbeat(
         &self,
         request: pb::BeatRequest,
         deadline: Duration,

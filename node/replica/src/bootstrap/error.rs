@@ -4,7 +4,7 @@ use node_core::features::{FeatureLevel, FeatureRange};
 use node_core::ids::{ClusterId, NodeUuid};
 use node_core::limits::METADATA_VOTERS_MAX;
 
-use crate::member::OpenError;
+use crate::cluster_node::OpenError;
 use node_raft::RaftGroupError;
 use node_storage::StorageError;
 use node_storage::identity::IdentityError;

@@ -15,7 +15,7 @@ use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
 use super::{BootstrapError, ClusterBootstrap, Founder, bytes_of, member_of, replacement, uuid_of};
-use crate::member::{LocalReplica, Member, ReplicaKind, node_spec};
+use crate::cluster_node::{ClusterNode, LocalReplica, ReplicaKind, node_spec};
 use node_raft::peer::{LABEL_HELD, PeerError, PeerLink};
 use node_runtime::http::Readiness;
 use node_runtime::limits;
@@ -43,7 +43,7 @@ impl ClusterBootstrap {
     /// `InitCluster`. Then, until the node is ready, checks that they belong to the same cluster
     /// and learns peer addresses from them.
     pub async fn join(&self) -> Result<(), BootstrapError> {
-        while self.member().is_none() {
+        while self.cluster_node().is_none() {
             let mut join_errors = Vec::new();
             for address in &self.node_ctx.config.join {
                 match self.join_at(&address.to_string()).await {
@@ -59,18 +59,21 @@ impl ClusterBootstrap {
                 }
             }
             self.set_join_errors(join_errors);
-            let mut member = self.watch();
-            drop(tokio::time::timeout(limits::JOIN_RETRY, member.wait_for(Option::is_some)).await);
+            let mut cluster_node = self.watch();
+            drop(
+                tokio::time::timeout(limits::JOIN_RETRY, cluster_node.wait_for(Option::is_some))
+                    .await,
+            );
         }
-        match self.member() {
-            Some(member) => self.rediscover_peers(&member).await,
+        match self.cluster_node() {
+            Some(cluster_node) => self.rediscover_peers(&cluster_node).await,
             None => Ok(()),
         }
     }
 
     /// Polls the `--join` nodes until this node is ready. Only they can report that it was removed
     /// before it had any metadata, or where its peers are after all nodes have moved.
-    async fn rediscover_peers(&self, member: &Member) -> Result<(), BootstrapError> {
+    async fn rediscover_peers(&self, cluster_node: &ClusterNode) -> Result<(), BootstrapError> {
         let mut readiness = self.readiness.subscribe();
         while *readiness.borrow_and_update() != Readiness::Ready {
             let hellos = self.node_ctx.config.join.iter().map(|address| async {
@@ -79,7 +82,7 @@ impl ClusterBootstrap {
                 (link, hello)
             });
             let responses = join_all(hellos).await;
-            let own = member.cluster_id();
+            let own = cluster_node.cluster_id();
             let mut hellos = responses.iter().filter_map(|(_, hello)| hello.as_ref().ok());
             let is_confirmed = hellos.any(|hello| {
                 uuid_of(&hello.cluster_id) == Some(own.0)
@@ -96,7 +99,7 @@ impl ClusterBootstrap {
                     (_, Some(expected)) => {
                         return Err(IdentityError::OtherCluster { found: own, expected }.into());
                     }
-                    (Ok(hello), None) => self.handle_hello(member, &link, hello).await?,
+                    (Ok(hello), None) => self.handle_hello(cluster_node, &link, hello).await?,
                     (Err(error), None) => {
                         join_errors.push(short_message(&unreachable(&link, &error)))
                     }
@@ -112,7 +115,7 @@ impl ClusterBootstrap {
     /// Learns the feature level and peer addresses from the `Hello` response of a `--join` node.
     async fn handle_hello(
         &self,
-        member: &Member,
+        cluster_node: &ClusterNode,
         link: &PeerLink,
         hello: pb::HelloResponse,
     ) -> Result<(), BootstrapError> {
@@ -126,11 +129,11 @@ impl ClusterBootstrap {
             for other in hello.members.iter().take(NODES_MAX) {
                 // Use a second-hand address only for a node that does not respond.
                 let node = uuid_of(&other.node_uuid).map(NodeUuid);
-                if node.is_some_and(|node| member.liveness().was_found_dead(node)) {
+                if node.is_some_and(|node| cluster_node.liveness().was_found_dead(node)) {
                     self.watch_peer(&other.node_uuid, &other.address);
                 }
             }
-            if member.awaits_first_metadata() {
+            if cluster_node.awaits_first_metadata() {
                 // This node was admitted but never contacted since. Its address may have been
                 // wrong, so register it again.
                 let joined =
@@ -205,9 +208,9 @@ impl ClusterBootstrap {
     /// only way for a node to learn that it was removed before it received any metadata.
     fn watch_peer(&self, node_uuid: &[u8], address: &str) {
         let node = uuid_of(node_uuid).map(NodeUuid).filter(|node| *node != self.node_ctx.me);
-        if let (Some(node), Some(member)) = (node, self.member()) {
+        if let (Some(node), Some(cluster_node)) = (node, self.cluster_node()) {
             self.node_ctx.peers.set_announced(node, address);
-            member.liveness().watch_node(node);
+            cluster_node.liveness().watch_node(node);
         }
     }
 
@@ -249,12 +252,15 @@ impl ClusterBootstrap {
         &self,
         request: &pb::JoinRequest,
     ) -> Result<pb::JoinResponse, BootstrapError> {
-        let member = self.member().ok_or(BootstrapError::NotInitialized)?;
+        let cluster_node = self.cluster_node().ok_or(BootstrapError::NotInitialized)?;
         let joiner = request.member.as_ref().ok_or(BootstrapError::Malformed("member"))?;
         let uuid = uuid_of(&joiner.node_uuid).ok_or(BootstrapError::Malformed("node uuid"))?;
-        if uuid_of(&request.cluster_id) != Some(member.cluster_id().0) {
+        if uuid_of(&request.cluster_id) != Some(cluster_node.cluster_id().0) {
             let address = self.node_ctx.config.advertise.to_string();
-            return Err(BootstrapError::OtherCluster { address, cluster: member.cluster_id() });
+            return Err(BootstrapError::OtherCluster {
+                address,
+                cluster: cluster_node.cluster_id(),
+            });
         }
         let uuid = NodeUuid(uuid);
         let label = joiner.node_id;
@@ -262,20 +268,20 @@ impl ClusterBootstrap {
         let node = node.ok_or(BootstrapError::Malformed("address or version"))?;
         let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         self.check_address(uuid, label, joiner.address.clone()).await?;
-        let metadata = member.fresh_metadata(deadline - RESPONSE_MARGIN).await;
+        let metadata = cluster_node.fresh_metadata(deadline - RESPONSE_MARGIN).await;
         let metadata = metadata
-            .map_err(|_| BootstrapError::NoMetadataLeader { why: member.why_not_ready() })?;
+            .map_err(|_| BootstrapError::NoMetadataLeader { why: cluster_node.why_not_ready() })?;
         let holder = metadata.node_by_label(node.label).map(|(holder, _)| holder);
-        let dead =
-            holder.filter(|holder| *holder != uuid && member.liveness().was_found_dead(*holder));
+        let dead = holder
+            .filter(|holder| *holder != uuid && cluster_node.liveness().was_found_dead(*holder));
         if let Some(dead) = dead {
-            replacement::check(&member, &metadata, label, dead, request).await?;
+            replacement::check(&cluster_node, &metadata, label, dead, request).await?;
         }
         let replaces_dead = dead.is_some();
         let build = node.version.build().to_owned();
         let supported = node.version.levels();
         let command = MetadataCommand::RegisterNode(RegisterNode { node, replaces_dead });
-        match member.propose(command, deadline).await? {
+        match cluster_node.propose(command, deadline).await? {
             MetadataOutcome::NodeAdded
             | MetadataOutcome::NodeUpdated
             | MetadataOutcome::NodeReplaced { .. } => {}
@@ -292,7 +298,7 @@ impl ClusterBootstrap {
             }
             _ => return Err(BootstrapError::NotInitialized),
         }
-        let metadata = member.fresh_metadata(deadline).await?;
+        let metadata = cluster_node.fresh_metadata(deadline).await?;
         let mut placed = metadata.replicas_on(uuid);
         let replica = placed.find(|(group, _, _)| *group == GroupId::METADATA);
         let (_, _, replica) = replica.ok_or(BootstrapError::NotInitialized)?;
@@ -302,7 +308,7 @@ impl ClusterBootstrap {
             address: record.address.to_string(),
         });
         Ok(pb::JoinResponse {
-            cluster_id: bytes_of(member.cluster_id().0),
+            cluster_id: bytes_of(cluster_node.cluster_id().0),
             metadata_replica: replica.id.0,
             members: members.collect(),
         })
@@ -332,25 +338,26 @@ impl ClusterBootstrap {
         let since = Instant::now();
         let mut logged = None;
         loop {
-            let member = self.member();
-            if let Some(member) = &member {
-                let fresh =
-                    member.fresh_metadata(Instant::now() + limits::READINESS_CHECK_TIMEOUT).await;
+            let cluster_node = self.cluster_node();
+            if let Some(cluster_node) = &cluster_node {
+                let fresh = cluster_node
+                    .fresh_metadata(Instant::now() + limits::READINESS_CHECK_TIMEOUT)
+                    .await;
                 if fresh.is_ok_and(|metadata| metadata.cluster_id().is_some()) {
                     self.readiness.send_replace(Readiness::Ready);
                     return;
                 }
             }
-            let why = self.waits_for(member.as_deref());
+            let why = self.waits_for(cluster_node.as_deref());
             self.readiness.send_replace(Readiness::NotReady(why.clone().into()));
             // Delay the warning: nodes that start together briefly wait for each other.
             if since.elapsed() >= limits::NOT_READY_LOG_AFTER && logged.as_ref() != Some(&why) {
                 tracing::warn!("this node is not ready: {why}");
                 logged = Some(why);
             }
-            if member.is_none() {
-                let mut member = self.watch();
-                let joined = member.wait_for(Option::is_some);
+            if cluster_node.is_none() {
+                let mut cluster_node = self.watch();
+                let joined = cluster_node.wait_for(Option::is_some);
                 drop(tokio::time::timeout(limits::READINESS_CHECK_TIMEOUT, joined).await);
             } else {
                 tokio::time::sleep(limits::READINESS_RETRY).await;
@@ -367,13 +374,13 @@ impl ClusterBootstrap {
     }
 
     /// Describes what the node is waiting for while it is not a member or has no metadata.
-    pub fn waits_for(&self, member: Option<&Member>) -> String {
+    pub fn waits_for(&self, cluster_node: Option<&ClusterNode>) -> String {
         let join_errors = self.join_errors.lock();
         let join_errors =
             join_errors.iter().take(JOIN_ERRORS_SHOWN_MAX).cloned().collect::<Vec<_>>().join("; ");
-        match member {
-            Some(member) if join_errors.is_empty() => member.why_not_ready(),
-            Some(member) => format!("{}; {join_errors}", member.why_not_ready()),
+        match cluster_node {
+            Some(cluster_node) if join_errors.is_empty() => cluster_node.why_not_ready(),
+            Some(cluster_node) => format!("{}; {join_errors}", cluster_node.why_not_ready()),
             None if self.resumes => "it is opening its replicas".to_owned(),
             None if !join_errors.is_empty() => {
                 format!("it belongs to no cluster yet, and can't join one: {join_errors}")

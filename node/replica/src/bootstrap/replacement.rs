@@ -11,7 +11,7 @@ use node_core::zoo::{self, Bug};
 use quipu_proto::peer::v1 as pb;
 
 use super::{BootstrapError, ClusterBootstrap};
-use crate::member::Member;
+use crate::cluster_node::ClusterNode;
 use node_raft::peer::{PeerError, PeerLink};
 use node_runtime::limits;
 
@@ -19,7 +19,7 @@ impl ClusterBootstrap {
     /// Whether this node must not replace another directory yet. A member never does.
     pub(super) fn defers_replacement(&self) -> bool {
         let is_early = self.started.elapsed() < self.node_ctx.config.replace_after;
-        self.member().is_some() || (is_early && !zoo::is(Bug::ReplacedAtOnce))
+        self.cluster_node().is_some() || (is_early && !zoo::is(Bug::ReplacedAtOnce))
     }
 
     /// Whether `Join` must not be sent to a member of an older release, which would replace the
@@ -43,7 +43,7 @@ impl ClusterBootstrap {
 
 /// Checks that the sender of `request` may replace `holder`, a dead member with the same label.
 pub(super) async fn check(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     label: u64,
     holder: NodeUuid,
@@ -52,7 +52,7 @@ pub(super) async fn check(
     if request.replaces.as_ref() == holder.0.as_bytes() {
         return Ok(());
     }
-    let report = Box::pin(member.cluster_report()).await;
+    let report = Box::pin(cluster_node.cluster_report()).await;
     match groups_needing(metadata, &report, holder) {
         Some(groups) => Err(BootstrapError::LabelNeeded { label, holder, groups }),
         None if request.defers_replacement => Err(BootstrapError::LabelReserved { label }),

@@ -94,8 +94,8 @@ pub enum AppendError {
     DiskFull,
     #[error("the end offset is {end_offset}, not the expected one")]
     Conflict { end_offset: u64 },
-    #[error("expected version {place} is not the key's: that is {version}")]
-    VersionConflict { place: u32, version: u64 },
+    #[error("expected version {index} is not the key's: that is {version}")]
+    VersionConflict { index: u32, version: u64 },
     #[error("the partition has as many keys as it may")]
     TooManyKeys,
     #[error("a newer session of this producer has epoch {epoch_current}")]
@@ -414,8 +414,8 @@ fn append_result(outcome: BatchOutcome, leader_epoch: u64, entry_time_ms: u64) -
         }
         BatchOutcome::Duplicate { base_offset } => appended(base_offset, true, Repeats::default()),
         BatchOutcome::Conflict { end_offset } => Err(AppendError::Conflict { end_offset }),
-        BatchOutcome::VersionConflict { place, version } => {
-            Err(AppendError::VersionConflict { place, version })
+        BatchOutcome::VersionConflict { index, version } => {
+            Err(AppendError::VersionConflict { index, version })
         }
         BatchOutcome::TooManyKeys => Err(AppendError::TooManyKeys),
         BatchOutcome::Fenced { epoch_current } => {

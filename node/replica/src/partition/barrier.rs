@@ -38,7 +38,7 @@ pub enum ReadError {
     #[error("the record at offset {offset} can't be taken out of its batch: {reason}")]
     NotCopied { offset: u64, reason: String },
     #[error(transparent)]
-    TooCostly(#[from] quipu_cel::TooCostly),
+    TooCostly(#[from] quipu_cel::TooCostlyError),
     #[error("this replica has stopped: {0}")]
     Stopped(String),
 }

@@ -39,7 +39,7 @@ pub struct Reservation {
 /// No memory became free in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("too many reads wait for memory on this node")]
-pub struct NoMemory;
+pub struct NoMemoryError;
 
 /// The node's memory pools, with one permit for each byte.
 #[derive(Debug)]
@@ -130,7 +130,7 @@ impl Reservation {
     }
 
     /// Waits for the first `bytes` of a response. After one timeout, later calls do not wait.
-    pub(super) async fn wait_for(&mut self, bytes: usize) -> Result<(), NoMemory> {
+    pub(super) async fn wait_for(&mut self, bytes: usize) -> Result<(), NoMemoryError> {
         assert_eq!(self.bytes(), 0, "only an empty reservation may wait");
         let bytes = bytes.min(limits::READ_MEMORY_BYTES);
         let memory = &self.memory;
@@ -138,7 +138,7 @@ impl Reservation {
             async { Some((memory.slots.take(1).await?, memory.node.large.take(bytes).await?)) };
         let Ok(Some((slot, permits))) = timeout(self.wait_max, both).await else {
             self.wait_max = Duration::ZERO;
-            return Err(NoMemory);
+            return Err(NoMemoryError);
         };
         slot.forget();
         permits.forget();
@@ -290,7 +290,7 @@ mod tests {
         grown.resize(2 * READ_MEMORY_BYTES);
         drop(other);
         assert_eq!(usize::try_from(node.node.reserved.get()), Ok(2 * READ_MEMORY_BYTES - 100));
-        assert_eq!(empty(&node).wait_for(MIB).await, Err(NoMemory));
+        assert_eq!(empty(&node).wait_for(MIB).await, Err(NoMemoryError));
         drop(grown);
         let Budget { small, large, .. } = &*node.node;
         assert_eq!(large.free.available_permits(), READ_MEMORY_BYTES);

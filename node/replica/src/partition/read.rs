@@ -12,7 +12,7 @@ use node_core::partition::IndexRecord;
 use node_core::zoo::{self, Bug};
 
 use super::index::{IndexError, OffsetIndex};
-use super::memory::{NoMemory, Reservation};
+use super::memory::{NoMemoryError, Reservation};
 use super::scan;
 use node_raft::{GroupLog, LogCommandBytes};
 use node_runtime::env::{WorkClass, run_in_place};
@@ -36,7 +36,7 @@ pub enum BatchReadError {
     #[error("the batch with offset {offset} is malformed: {reason}")]
     Malformed { offset: u64, reason: String },
     #[error(transparent)]
-    NoMemory(#[from] NoMemory),
+    NoMemory(#[from] NoMemoryError),
     #[error("the search by time has read the log up to offset {offset}, and is not finished")]
     SearchUnfinished { offset: u64 },
 }
@@ -303,8 +303,8 @@ fn append_record(
         let at = out.len();
         match record.left_out_of(batch) {
             None => out.extend_from_slice(bytes),
-            Some(places) => {
-                let deduplicated = quipu_batch::without(entry.bytes.slice_ref(bytes), places);
+            Some(indexes) => {
+                let deduplicated = quipu_batch::without(entry.bytes.slice_ref(bytes), indexes);
                 out.extend_from_slice(&deduplicated.map_err(|error| fault(&error.to_string()))?);
             }
         }

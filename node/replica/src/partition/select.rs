@@ -161,7 +161,7 @@ impl FilterScan<'_> {
             return Ok(true);
         }
         let event = Event { partition: self.partition, record };
-        let verdict = self.filter.judge(&event)?;
+        let verdict = self.filter.evaluate(&event)?;
         if verdict.is_wanted && !self.picking.take(batch, &event.record, self.bytes_max)? {
             return Ok(false);
         }

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::config::node_config::InvalidConfig;
+use crate::config::node_config::InvalidConfigError;
 use crate::config::settings::SETTINGS;
 
 /// The source of a value. Later variants override earlier ones.
@@ -60,7 +60,7 @@ pub enum ConfigError {
     /// Each value is valid on its own, but the combination is not.
     #[error("{invalid} ({origin})")]
     Invalid {
-        invalid: InvalidConfig,
+        invalid: InvalidConfigError,
         /// Where the value of the named key came from.
         origin: Origin,
     },

@@ -5,7 +5,7 @@
 use std::net::SocketAddr;
 
 use super::address::Address;
-use super::node_config::{InvalidConfig, NodeConfig, collide, invalid};
+use super::node_config::{InvalidConfigError, NodeConfig, collide, invalid};
 
 /// The additional listeners: the values after the first in the settings of the same names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -46,7 +46,7 @@ impl NodeConfig {
 
     /// An additional listener may advertise a loopback address, such as a container's published
     /// port.
-    pub(super) fn check_more_listeners(&self) -> Result<(), InvalidConfig> {
+    pub(super) fn check_more_listeners(&self) -> Result<(), InvalidConfigError> {
         let more = &self.more_listeners;
         let grpc = self.grpc_listeners();
         let kafka = self.kafka_listeners();

@@ -46,8 +46,8 @@ const MOVED_MODULES: [(&str, &str); 20] = [
     ("node::liveness::beats", "node_replica::liveness::heartbeats"),
     ("node::liveness::tend", "node_replica::liveness::failover"),
     ("node::liveness", "node_replica::liveness"),
-    ("node::member::upkeep", "node_replica::member::maintenance"),
-    ("node::member", "node_replica::member"),
+    ("node::member::upkeep", "node_replica::cluster_node::maintenance"),
+    ("node::member", "node_replica::cluster_node"),
     ("node::partition", "node_replica::partition"),
     // BEFORE `node::peer`, which is its prefix.
     ("node::peer_server", "node_grpc::peer_server"),

@@ -94,7 +94,7 @@ pub enum LogFormat {
 /// A rule that a setting violates, alone or together with another.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{key}: {reason}")]
-pub struct InvalidConfig {
+pub struct InvalidConfigError {
     /// The setting to change.
     pub key: &'static str,
     /// What is wrong with its value, and what to do.
@@ -139,7 +139,7 @@ impl Default for NodeConfig {
 
 impl NodeConfig {
     /// Validates the configuration; `quipud` does not start if this fails.
-    pub fn check(&self) -> Result<(), InvalidConfig> {
+    pub fn check(&self) -> Result<(), InvalidConfigError> {
         self.check_addresses()?;
         self.check_kafka()?;
         self.check_more_listeners()?;
@@ -193,7 +193,7 @@ impl NodeConfig {
 
     /// Kafka clients connect to the advertised address, whatever their bootstrap address was. An
     /// unreachable one looks like a hung cluster, so reject it early.
-    fn check_kafka(&self) -> Result<(), InvalidConfig> {
+    fn check_kafka(&self) -> Result<(), InvalidConfigError> {
         let (Some(listen), Some(advertise)) = (self.kafka_listen, self.kafka_address()) else {
             return match self.kafka_advertise {
                 Some(_) => invalid("kafka-advertise", "has no effect; set kafka-listen, too"),
@@ -231,7 +231,7 @@ impl NodeConfig {
         Ok(())
     }
 
-    fn check_addresses(&self) -> Result<(), InvalidConfig> {
+    fn check_addresses(&self) -> Result<(), InvalidConfigError> {
         if self.listen.port() == 0 {
             return invalid("listen", "needs a port above 0, because other nodes must find it");
         }
@@ -259,8 +259,11 @@ pub(super) fn collide(a: SocketAddr, b: SocketAddr) -> bool {
     a.port() == b.port() && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
 }
 
-pub(super) fn invalid(key: &'static str, reason: impl Into<String>) -> Result<(), InvalidConfig> {
-    Err(InvalidConfig { key, reason: reason.into() })
+pub(super) fn invalid(
+    key: &'static str,
+    reason: impl Into<String>,
+) -> Result<(), InvalidConfigError> {
+    Err(InvalidConfigError { key, reason: reason.into() })
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use quipu_secure::TlsFiles;
 use regex::Regex;
 
-use super::node_config::InvalidConfig;
+use super::node_config::InvalidConfigError;
 
 /// The security mode. Nodes in adjacent modes interoperate, which allows a rolling change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,7 +26,7 @@ pub enum Security {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SecurityConfig {
     /// `security`.
-    pub step: Security,
+    pub mode: Security,
     /// `tls-authority`.
     pub authority: Option<PathBuf>,
     /// `tls-certificate`.
@@ -52,7 +52,7 @@ pub struct SecurityConfig {
 impl Default for SecurityConfig {
     fn default() -> Self {
         Self {
-            step: Security::Off,
+            mode: Security::Off,
             authority: None,
             certificate: None,
             key: None,
@@ -72,27 +72,27 @@ impl SecurityConfig {
     pub fn files(&self) -> Option<TlsFiles> {
         let own = Some((self.certificate.clone()?, self.key.clone()?));
         Some(TlsFiles { authority: self.authority.clone()?, own })
-            .filter(|_| self.step > Security::Off)
+            .filter(|_| self.mode > Security::Off)
     }
 
     /// The pattern that a whole name in a certificate must match; its one group is the user name.
-    pub fn user_rule(&self) -> Result<Regex, InvalidConfig> {
+    pub fn user_rule(&self) -> Result<Regex, InvalidConfigError> {
         let rule = Regex::new(&format!("^(?:{})$", self.user_subject)).ok();
-        rule.filter(|rule| rule.captures_len() == 2).ok_or_else(|| InvalidConfig {
+        rule.filter(|rule| rule.captures_len() == 2).ok_or_else(|| InvalidConfigError {
             key: "tls-user-subject",
             reason: "write a regular expression with one group, such as CN=(.+)".to_owned(),
         })
     }
 
-    pub fn check(&self) -> Result<(), InvalidConfig> {
-        if self.step > Security::Off && self.files().is_none() && !self.is_simulated {
+    pub fn check(&self) -> Result<(), InvalidConfigError> {
+        if self.mode > Security::Off && self.files().is_none() && !self.is_simulated {
             let reason =
-                format!("`{}` needs tls-authority, tls-certificate and tls-key", self.step);
-            return Err(InvalidConfig { key: "security", reason });
+                format!("`{}` needs tls-authority, tls-certificate and tls-key", self.mode);
+            return Err(InvalidConfigError { key: "security", reason });
         }
         if self.peer_certificate.is_some() != self.peer_key.is_some() {
             let reason = "set it and tls-peer-key together".to_owned();
-            return Err(InvalidConfig { key: "tls-peer-certificate", reason });
+            return Err(InvalidConfigError { key: "tls-peer-certificate", reason });
         }
         self.user_rule().map(drop)
     }
@@ -114,6 +114,6 @@ impl FromStr for Security {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut all = [Self::Off, Self::Offer, Self::Require, Self::Closed].into_iter();
-        all.find(|step| step.to_string() == text).ok_or("write off, offer, require or closed")
+        all.find(|mode| mode.to_string() == text).ok_or("write off, offer, require or closed")
     }
 }

@@ -146,8 +146,8 @@ pub const SETTINGS: &[Setting] = &[
         placeholder: "STEP",
         help: "`off`; `offer` TLS and logins; `require` logins; `closed` to all without TLS",
         required: false,
-        set: |config, text| parsed(text).map(|step| config.security.step = step),
-        show: |config| string(config.security.step),
+        set: |config, text| parsed(text).map(|mode| config.security.mode = mode),
+        show: |config| string(config.security.mode),
     },
     Setting {
         key: "tls-authority",

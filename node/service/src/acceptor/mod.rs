@@ -101,7 +101,7 @@ impl Acceptor {
             let refused = refused.clone();
             async move {
                 let socket = socket?;
-                let connection = socket.line.clone();
+                let connection = socket.info.clone();
                 acceptor.admit(socket, protocol).await.inspect_err(|error| {
                     if error.kind() == io::ErrorKind::PermissionDenied {
                         refused(&connection, &error.to_string());
@@ -121,17 +121,17 @@ impl Acceptor {
     async fn admit(&self, socket: Socket, protocol: Protocol) -> io::Result<Socket> {
         let denied = |why| io::Error::new(io::ErrorKind::PermissionDenied, why);
         let mut connection =
-            ConnectionInfo { is_encrypted: self.config.is_simulated, ..socket.line.clone() };
+            ConnectionInfo { is_encrypted: self.config.is_simulated, ..socket.info.clone() };
         let permit = self
             .connection_counts
             .take(connection.address)
             .ok_or_else(|| denied("too many connections"))?;
         let Some(keyring) = &self.keyring else {
-            return Ok(Socket::new(Guarded::new(socket, permit, None)).on(connection));
+            return Ok(Socket::new(Guarded::new(socket, permit, None)).with_info(connection));
         };
         let Accepted { stream, is_encrypted, certificate } =
             timeout(limits::LOGIN_WITHIN, keyring.accept(socket, protocol)).await??;
-        if !is_encrypted && self.config.step == Security::Closed {
+        if !is_encrypted && self.config.mode == Security::Closed {
             return Err(denied("a connection without TLS"));
         }
         connection.is_encrypted = is_encrypted;
@@ -139,9 +139,9 @@ impl Acceptor {
             connection.certified = self.owner_of(keyring, &certificate);
             connection.unnamed = connection.certified.is_none().then(|| certificate.to_string());
         }
-        let is_unauthenticated = self.config.step >= Security::Require && !connection.is_of_node();
+        let is_unauthenticated = self.config.mode >= Security::Require && !connection.is_of_node();
         let until = is_unauthenticated.then(|| connection.logged_in.clone());
-        Ok(Socket::new(Guarded::new(stream, permit, until)).on(connection))
+        Ok(Socket::new(Guarded::new(stream, permit, until)).with_info(connection))
     }
 
     fn owner_of(&self, keyring: &NodeKeyring, certificate: &Certificate) -> Option<Certified> {
@@ -165,7 +165,7 @@ impl Acceptor {
         if self.tls_errors().insert(address.clone(), why.clone()).is_none() {
             tracing::warn!(address, why, "there is no TLS to another node");
         }
-        match self.config.step {
+        match self.config.mode {
             // During a rollout of TLS, the peer may not have it yet.
             Security::Offer => self.network.connect(address).await,
             _ => Err(io::Error::other(why)),

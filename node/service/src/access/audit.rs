@@ -55,7 +55,7 @@ impl RequestContext {
         action: impl Future<Output = Result<T, ApiError>>,
     ) -> Result<T, ApiError> {
         self.allow(operation, resource)?;
-        if self.step() == Security::Off {
+        if self.security_mode() == Security::Off {
             return action.await;
         }
         let mut begun = ActionGuard { ctx: self, what: Some(format!("{resource}: {what}")) };
@@ -99,9 +99,10 @@ impl RequestContext {
     pub(super) fn modifies_audit(&self, operation: Operation, resource: Resource<'_>) -> bool {
         let read_only = [Operation::Read, Operation::Describe, Operation::DescribeConfigs];
         resource == Resource::AUDIT && !read_only.contains(&operation) && {
-            let metadata = self.bootstrap.member().map(|member| member.metadata());
+            let metadata =
+                self.bootstrap.cluster_node().map(|cluster_node| cluster_node.metadata());
             let id = metadata.and_then(|metadata| Some(metadata.topics().get(&topic_name())?.id));
-            id.map_or(self.step() > Security::Off, |id| id == AUDIT_ID)
+            id.map_or(self.security_mode() > Security::Off, |id| id == AUDIT_ID)
         }
     }
 
@@ -129,7 +130,7 @@ impl RequestContext {
         let (sender, stored) = oneshot::channel();
         if queue.events.len() >= limits::AUDIT_WAITING_MAX {
             queue.dropped += 1;
-        } else if self.step() > Security::Off {
+        } else if self.security_mode() > Security::Off {
             queue.events.push_back((Record { timestamp_ms, key, value, headers }, sender));
             self.access_state.audit.has_events.notify_one();
         }

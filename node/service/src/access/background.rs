@@ -18,26 +18,35 @@ use crate::error::ApiError;
 use crate::names::TopicPartition;
 use crate::{RequestContext, route};
 use node_raft::peer::PeerLink;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::config::Security;
 use node_runtime::limits;
 
 /// Runs the background tasks until the future is dropped.
 pub async fn run(ctx: Arc<RequestContext>) {
-    let member = ctx.bootstrap.watch().wait_for(Option::is_some).await.map(|member| member.clone());
-    let Ok(Some(member)) = member else { return };
-    if ctx.step() == Security::Off {
-        return share_usage(&ctx, &member).await;
+    let cluster_node = ctx
+        .bootstrap
+        .watch()
+        .wait_for(Option::is_some)
+        .await
+        .map(|cluster_node| cluster_node.clone());
+    let Ok(Some(cluster_node)) = cluster_node else { return };
+    if ctx.security_mode() == Security::Off {
+        return share_usage(&ctx, &cluster_node).await;
     }
     let confirming = async {
         loop {
-            confirm(&ctx, &member).await;
+            confirm(&ctx, &cluster_node).await;
             ctx.access_state.login_throttle.forget_old();
             ctx.record_dropped();
             sleep(limits::ACCESS_CONFIRMED_EVERY).await;
         }
     };
-    futures::join!(confirming, share_usage(&ctx, &member), Box::pin(store_audit(&ctx, &member)));
+    futures::join!(
+        confirming,
+        share_usage(&ctx, &cluster_node),
+        Box::pin(store_audit(&ctx, &cluster_node))
+    );
 }
 
 /// Waits briefly for queued audit events to be stored, before the node stops.
@@ -51,9 +60,12 @@ pub async fn finish(ctx: &RequestContext) {
 }
 
 /// Refreshes the access tables and marks them as confirmed, if a majority is reachable.
-pub(crate) async fn confirm(ctx: &RequestContext, member: &Member) {
+pub(crate) async fn confirm(ctx: &RequestContext, cluster_node: &ClusterNode) {
     let started_at = Instant::now();
-    if route::fresh_metadata(member, started_at + limits::ACCESS_CALL_WITHIN / 2).await.is_ok() {
+    if route::fresh_metadata(cluster_node, started_at + limits::ACCESS_CALL_WITHIN / 2)
+        .await
+        .is_ok()
+    {
         let mut confirmed_at = ctx.access_state.confirmed_at.lock();
         *confirmed_at = Some(started_at).max(*confirmed_at);
     }
@@ -70,7 +82,7 @@ pub fn add_remote_usage(ctx: &RequestContext, usages: &[pb::Usage]) {
 }
 
 /// Appends a batch of audit events. This node must lead the audit topic's partition.
-pub async fn append_audit(member: Arc<Member>, batch: Bytes) -> Result<(), ApiError> {
+pub async fn append_audit(cluster_node: Arc<ClusterNode>, batch: Bytes) -> Result<(), ApiError> {
     let append = Append {
         partition: TopicPartition { topic: audit::topic_name(), number: 0 },
         batch,
@@ -78,26 +90,30 @@ pub async fn append_audit(member: Arc<Member>, batch: Bytes) -> Result<(), ApiEr
         expect_versions: Vec::new(),
         within: limits::ACCESS_CALL_WITHIN,
     };
-    append::validate_and_enqueue(member, append, Instant::now()).await?.answer().await.map(drop)
+    append::validate_and_enqueue(cluster_node, append, Instant::now())
+        .await?
+        .answer()
+        .await
+        .map(drop)
 }
 
 /// Returns the links to the other live nodes.
-pub(super) fn others(member: &Member) -> Vec<Arc<PeerLink>> {
-    let metadata = member.metadata();
-    let others = metadata.members().map(|(node, _)| node).filter(|node| *node != member.me());
+pub(super) fn others(cluster_node: &ClusterNode) -> Vec<Arc<PeerLink>> {
+    let metadata = cluster_node.metadata();
+    let others = metadata.members().map(|(node, _)| node).filter(|node| *node != cluster_node.me());
     others
-        .filter(|node| member.liveness().is_alive(*node))
-        .filter_map(|node| member.peer(node))
+        .filter(|node| cluster_node.liveness().is_alive(*node))
+        .filter_map(|node| cluster_node.peer(node))
         .collect()
 }
 
-pub(super) fn cluster_id(member: &Member) -> Bytes {
-    Bytes::copy_from_slice(member.cluster_id().0.as_bytes())
+pub(super) fn cluster_id(cluster_node: &ClusterNode) -> Bytes {
+    Bytes::copy_from_slice(cluster_node.cluster_id().0.as_bytes())
 }
 
-async fn share_usage(ctx: &RequestContext, member: &Member) {
+async fn share_usage(ctx: &RequestContext, cluster_node: &ClusterNode) {
     loop {
-        let is_idle = member.metadata().access().quotas.is_empty();
+        let is_idle = cluster_node.metadata().access().quotas.is_empty();
         sleep(if is_idle { limits::ACCESS_CALL_WITHIN } else { limits::USAGE_SHARED_EVERY }).await;
         let usages = ctx.access_state.buckets.unshared().into_iter();
         let usages = usages.map(|((holder, meter, rate), amount)| pb::Usage {
@@ -106,21 +122,24 @@ async fn share_usage(ctx: &RequestContext, member: &Member) {
             rate,
             amount,
         });
-        let request =
-            pb::ShareUsageRequest { cluster_id: cluster_id(member), usages: usages.collect() };
+        let request = pb::ShareUsageRequest {
+            cluster_id: cluster_id(cluster_node),
+            usages: usages.collect(),
+        };
         if !request.usages.is_empty() {
             // Errors are ignored: a node that misses an update only allows a little extra usage.
-            join_all(others(member).iter().map(|link| link.share_usage(request.clone()))).await;
+            join_all(others(cluster_node).iter().map(|link| link.share_usage(request.clone())))
+                .await;
         }
     }
 }
 
-async fn store_audit(ctx: &RequestContext, member: &Arc<Member>) {
+async fn store_audit(ctx: &RequestContext, cluster_node: &Arc<ClusterNode>) {
     let audit = &ctx.access_state.audit;
     loop {
         match audit.oldest() {
             None => audit.has_events.notified().await,
-            Some((batch, count)) => match send_audit(ctx, member, batch).await {
+            Some((batch, count)) => match send_audit(ctx, cluster_node, batch).await {
                 Some(()) => audit.stored(count),
                 None => sleep(limits::ACCESS_CONFIRMED_EVERY).await,
             },
@@ -130,9 +149,13 @@ async fn store_audit(ctx: &RequestContext, member: &Arc<Member>) {
 
 /// Sends a batch to the audit topic's leader, creating the topic if needed. Returns `None` if the
 /// batch must be sent again. The leader's configuration determines the topic's retention.
-async fn send_audit(ctx: &RequestContext, member: &Arc<Member>, batch: Bytes) -> Option<()> {
+async fn send_audit(
+    ctx: &RequestContext,
+    cluster_node: &Arc<ClusterNode>,
+    batch: Bytes,
+) -> Option<()> {
     let name = audit::topic_name();
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let days = format!("{}d", ctx.node_ctx.config.security.audit_days);
     let retention = ("retention.ms", days.as_str());
@@ -140,20 +163,20 @@ async fn send_audit(ctx: &RequestContext, member: &Arc<Member>, batch: Bytes) ->
         TopicConfig::from_pairs([retention, ("ids", "unique"), ("ids.window.ms", "1h")]).ok()?;
     let Some(topic) = metadata.topics().get(&name) else {
         let id = AUDIT_ID;
-        let time = EntryTime::from_ms(member.clock().now_ms());
+        let time = EntryTime::from_ms(cluster_node.clock().now_ms());
         let create = CreateTopic { name, id, partitions: 1, replication_factor: 0, config, time };
-        drop(member.propose(MetadataCommand::CreateTopic(create), deadline).await);
+        drop(cluster_node.propose(MetadataCommand::CreateTopic(create), deadline).await);
         return None;
     };
     let group = topic.partitions.first().filter(|_| topic.id == AUDIT_ID)?;
-    let (leader, _) = member.live_leader_of(*group)?;
-    if leader.node != member.me() {
-        let request = pb::StoreAuditRequest { cluster_id: cluster_id(member), batch };
-        return member.peer(leader.node)?.store_audit(request).await.ok();
+    let (leader, _) = cluster_node.live_leader_of(*group)?;
+    if leader.node != cluster_node.me() {
+        let request = pb::StoreAuditRequest { cluster_id: cluster_id(cluster_node), batch };
+        return cluster_node.peer(leader.node)?.store_audit(request).await.ok();
     }
     if topic.config.retention != config.retention {
         let changes = parse_changes([retention]).ok()?;
-        drop(member.propose(MetadataCommand::AlterTopic { name, changes }, deadline).await);
+        drop(cluster_node.propose(MetadataCommand::AlterTopic { name, changes }, deadline).await);
     }
-    append_audit(member.clone(), batch).await.ok()
+    append_audit(cluster_node.clone(), batch).await.ok()
 }

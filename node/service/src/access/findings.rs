@@ -10,7 +10,7 @@ use quipu_proto::peer::v1 as pb;
 
 use super::{audit, background};
 use crate::{RequestContext, listeners};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::config::Security;
 use node_runtime::limits;
 
@@ -29,11 +29,14 @@ const NO_TLS: &str = "give that node a certificate that every node's tls-authori
 
 /// Collects the findings of all reachable nodes, each with the ids of the nodes that report it. As
 /// a side effect, each of these nodes refreshes its access tables.
-pub async fn of_all(ctx: &RequestContext, member: &Member) -> Vec<(pb::Concern, Vec<u64>)> {
-    let request = pb::InspectAccessRequest { cluster_id: background::cluster_id(member) };
-    let links = background::others(member);
+pub async fn of_all(
+    ctx: &RequestContext,
+    cluster_node: &ClusterNode,
+) -> Vec<(pb::Concern, Vec<u64>)> {
+    let request = pb::InspectAccessRequest { cluster_id: background::cluster_id(cluster_node) };
+    let links = background::others(cluster_node);
     let others = join_all(links.iter().map(|link| link.inspect_access(request.clone())));
-    let (own, others) = futures::join!(of_node(ctx, member), others);
+    let (own, others) = futures::join!(of_node(ctx, cluster_node), others);
     let mut responses = Vec::from_iter(others.into_iter().flatten().chain([own]));
     responses.sort_by_key(|response| response.node_id);
     let mut all = BTreeMap::new();
@@ -50,8 +53,14 @@ pub async fn of_all(ctx: &RequestContext, member: &Member) -> Vec<(pb::Concern, 
 
 /// Refreshes this node's access tables, tries a new TLS handshake with each live node, and returns
 /// this node's findings. All are warnings, except `open`: a security mode other than `closed`.
-pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccessResponse {
-    futures::join!(background::confirm(ctx, member), ctx.acceptor.probe(live_addresses(member)));
+pub async fn of_node(
+    ctx: &RequestContext,
+    cluster_node: &ClusterNode,
+) -> pb::InspectAccessResponse {
+    futures::join!(
+        background::confirm(ctx, cluster_node),
+        ctx.acceptor.probe(live_addresses(cluster_node))
+    );
     let mut concerns = Vec::new();
     let mut add = |trouble: &str, what: &str, advice: &str| {
         let what = what.into();
@@ -59,13 +68,13 @@ pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccess
         let is_warning = trouble != "open";
         concerns.push(pb::Concern { trouble: trouble.into(), is_warning, what, advice });
     };
-    let open = match ctx.step() {
+    let open = match ctx.security_mode() {
         Security::Off | Security::Offer => Some("read, append and delete all, and act as a node"),
         Security::Require => Some("read and take over the connections of clients without TLS"),
         Security::Closed => None,
     };
     if let Some(open) = open {
-        let what = format!("security={}, so anyone on the network can {open}", ctx.step());
+        let what = format!("security={}, so anyone on the network can {open}", ctx.security_mode());
         add("open", &what, "see docs/operating/security.md");
     }
     if let Some(keyring) = &ctx.acceptor.keyring {
@@ -73,17 +82,17 @@ pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccess
             add("certificate", &fault.to_string(), REFUSED_FILES);
         }
         for (file, certificate) in keyring.in_use() {
-            if let Some(end) = expiry(certificate.ends_ms, member.clock().now_ms()) {
+            if let Some(end) = expiry(certificate.ends_ms, cluster_node.clock().now_ms()) {
                 let what = format!("the certificate of {certificate} in {} {end}", file.display());
                 add("certificate", &what, "replace its file; no restart is needed");
             }
         }
     }
-    for (what, advice) in listeners::problems(ctx, member) {
+    for (what, advice) in listeners::problems(ctx, cluster_node) {
         add("address", &what, advice);
     }
-    let metadata = member.metadata();
-    if ctx.step() > Security::Off
+    let metadata = cluster_node.metadata();
+    if ctx.security_mode() > Security::Off
         && let Some(what) = ineffective_rules(metadata.access())
     {
         add("ineffective_rule", &what, "add the user, or correct the rule with `quipu acl`");
@@ -94,7 +103,7 @@ pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccess
             add("no_tls", &what, NO_TLS);
         }
     }
-    if ctx.step() > Security::Off {
+    if ctx.security_mode() > Security::Off {
         if metadata.level() < FeatureLevel::ACCESS {
             add("no_audit", "there are no users and no audit yet", "run `quipu upgrade finalize`");
         }
@@ -102,14 +111,15 @@ pub async fn of_node(ctx: &RequestContext, member: &Member) -> pb::InspectAccess
             add("no_audit", "another topic has the name _audit", "copy it, and delete it");
         }
     }
-    pb::InspectAccessResponse { node_id: member.label().0, concerns }
+    pb::InspectAccessResponse { node_id: cluster_node.label().0, concerns }
 }
 
 /// Returns the addresses of the other live nodes.
-fn live_addresses(member: &Member) -> Vec<String> {
-    let metadata = member.metadata();
-    let others =
-        metadata.members().filter(|(id, _)| *id != member.me() && member.liveness().is_alive(*id));
+fn live_addresses(cluster_node: &ClusterNode) -> Vec<String> {
+    let metadata = cluster_node.metadata();
+    let others = metadata
+        .members()
+        .filter(|(id, _)| *id != cluster_node.me() && cluster_node.liveness().is_alive(*id));
     others.map(|(_, node)| String::from(AsRef::<str>::as_ref(&node.address))).collect()
 }
 

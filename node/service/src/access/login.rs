@@ -147,7 +147,7 @@ impl RequestContext {
     /// How long the token of this login is still valid. `None` for other logins.
     pub fn token_left_ms(&self) -> Option<u64> {
         let Principal::User(_, Proof::Token(id)) = &self.caller.who else { return None };
-        let ends_ms = self.member().ok()?.metadata().access().tokens.get(id)?.ends_ms;
+        let ends_ms = self.cluster_node().ok()?.metadata().access().tokens.get(id)?.ends_ms;
         Some(ends_ms.saturating_sub(self.node_ctx.clock.now_ms()))
     }
 

@@ -134,7 +134,7 @@ impl RequestContext {
         connection: &ConnectionInfo,
         writes_audit: bool,
     ) -> Result<(), ApiError> {
-        let is_needed = self.step() >= Security::Require
+        let is_needed = self.security_mode() >= Security::Require
             || writes_audit && !self.node_ctx.config.security.is_simulated;
         if !is_needed || connection.is_of_node() {
             return Ok(());
@@ -146,8 +146,8 @@ impl RequestContext {
         Err(ApiError::new(ErrorCode::Unauthenticated, "this call needs the certificate of a node"))
     }
 
-    pub fn step(&self) -> Security {
-        self.node_ctx.config.security.step
+    pub fn security_mode(&self) -> Security {
+        self.node_ctx.config.security.mode
     }
 
     /// Whether the caller has a permission. Unlike [`RequestContext::allow`], it records nothing.
@@ -161,7 +161,7 @@ impl RequestContext {
     fn tables(&self) -> Result<Option<Arc<MetadataState>>, ApiError> {
         let refused = |message| Err(ApiError::new(ErrorCode::Unauthenticated, message));
         match &self.caller.who {
-            Principal::Anonymous if self.step() >= Security::Require => {
+            Principal::Anonymous if self.security_mode() >= Security::Require => {
                 refused("this cluster needs a login: a password, a token or a certificate")
             }
             Principal::Anonymous | Principal::Node(_) => Ok(None),
@@ -177,11 +177,11 @@ impl RequestContext {
     }
 
     fn confirmed(&self) -> Result<Arc<MetadataState>, ApiError> {
-        let member = self.member()?;
+        let cluster_node = self.cluster_node()?;
         let at = *self.access_state.confirmed_at.lock();
         let is_recent = |at: Instant| at.elapsed() < limits::ACCESS_TRUSTED_FOR;
         if at.is_some_and(|at| is_recent(at) || zoo::is(Bug::AccessUnconfirmed)) {
-            Ok(member.metadata())
+            Ok(cluster_node.metadata())
         } else {
             Err(ApiError::new(
                 ErrorCode::LeaderUnknown,

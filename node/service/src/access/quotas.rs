@@ -119,7 +119,7 @@ impl RequestContext {
         if matches!(self.caller.who, Principal::Node(_)) {
             return None;
         }
-        let metadata = self.bootstrap.member()?.metadata();
+        let metadata = self.bootstrap.cluster_node()?.metadata();
         let (holder, quota) =
             metadata.access().quota_of(self.caller.user(), &self.caller.client)?;
         Some((holder, meter, quota[meter as usize])).filter(|(.., rate)| *rate > 0)

@@ -35,7 +35,7 @@ pub async fn change(
     ctx: &RequestContext,
     request: ApiResult<Vec<AccessChange>>,
 ) -> Result<(), ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     check_admin(ctx)?;
     let command =
         AccessChanges { pepper: SecretBytes(random_bytes().to_vec().into()), changes: request? };
@@ -46,8 +46,8 @@ pub async fn change(
         let command = MetadataCommand::ChangeAccess(command);
         let now = Instant::now();
         // Not retried: a late duplicate could restore access that someone else has just revoked.
-        match propose(&member, command, Repeat::Harmful, now + limits::CALL_WITHIN).await? {
-            MetadataOutcome::AccessChanged => drop(findings::of_all(ctx, &member).await),
+        match propose(&cluster_node, command, Repeat::Harmful, now + limits::CALL_WITHIN).await? {
+            MetadataOutcome::AccessChanged => drop(findings::of_all(ctx, &cluster_node).await),
             other => return Err(ApiError::of_outcome(other, "")),
         }
         Ok(())
@@ -93,7 +93,7 @@ pub async fn create_token(
     let Token { id, hash } = Token::of(&text).expect("it was just made");
     let ends_ms = now_ms + u64::try_from(lifetime.as_millis()).expect("ten years fit");
     let record = TokenRecord { user, hash: SecretBytes(hash.to_vec().into()), ends_ms };
-    let metadata = ctx.member()?.metadata();
+    let metadata = ctx.cluster_node()?.metadata();
     let ended = metadata.access().tokens.iter().filter(|(_, token)| token.ends_ms < now_ms);
     let mut changes = Vec::from_iter(ended.take(10).map(|(id, _)| AccessChange::RemoveToken(*id)));
     changes.push(AccessChange::AddToken(id, record.clone()));
@@ -148,5 +148,5 @@ async fn check_subjects(ctx: &RequestContext, changes: &[AccessChange]) -> Resul
 
 /// Returns up-to-date metadata. The caller's permission must have been checked already.
 pub async fn fresh(ctx: &RequestContext) -> Result<Arc<MetadataState>, ApiError> {
-    route::fresh_metadata(&*ctx.member()?, Instant::now() + limits::CALL_WITHIN).await
+    route::fresh_metadata(&*ctx.cluster_node()?, Instant::now() + limits::CALL_WITHIN).await
 }

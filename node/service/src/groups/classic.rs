@@ -16,7 +16,7 @@ use super::coordinator::{group_error, of_outcome};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext};
-use node_replica::member::LeaderClassicGroup;
+use node_replica::cluster_node::LeaderClassicGroup;
 use node_runtime::env::random_uuid;
 use node_runtime::limits;
 
@@ -110,12 +110,12 @@ async fn send_to_coordinator(
     parsed: ApiResult<(GroupName, Request)>,
 ) -> Result<Reply, ClassicGroupError> {
     let answered = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let (group, request) = parsed?;
         ctx.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let reply = member.handle_classic_request(&group, request, deadline).boxed().await;
-        reply.map_err(|failure| group_error(&member, &group, failure, deadline))
+        let reply = cluster_node.handle_classic_request(&group, request, deadline).boxed().await;
+        reply.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))
     };
     match ctx.unless_stopped(answered).await? {
         Reply::Refused(error) => Err(ClassicGroupError::JoinRound(error)),
@@ -133,12 +133,12 @@ pub async fn classic_heartbeat(
     request: ApiResult<(GroupName, Caller)>,
 ) -> Result<(), ClassicGroupError> {
     let handled = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let (group, caller) = request?;
         ctx.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let result = member.handle_classic_heartbeat(&group, &caller, deadline).boxed().await;
-        result.map_err(|failure| group_error(&member, &group, failure, deadline))
+        let result = cluster_node.handle_classic_heartbeat(&group, &caller, deadline).boxed().await;
+        result.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))
     };
     ctx.unless_stopped(handled).await?.map_err(ClassicGroupError::JoinRound)
 }
@@ -149,12 +149,13 @@ pub async fn describe_local(
     request: ApiResult<GroupName>,
 ) -> Result<LeaderClassicGroup, ApiError> {
     let described = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let group = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let found = member.leader_classic_group(&group, deadline).boxed().await;
-        let found = found.map_err(|failure| group_error(&member, &group, failure, deadline))?;
+        let found = cluster_node.leader_classic_group(&group, deadline).boxed().await;
+        let found =
+            found.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))?;
         found.ok_or_else(|| ApiError::unknown_group(group.as_str()))
     };
     ctx.unless_stopped(described).await
@@ -162,7 +163,7 @@ pub async fn describe_local(
 
 /// Lists the groups whose coordinators this node leads.
 pub fn list_local(ctx: &RequestContext) -> Result<Vec<LeaderClassicGroup>, ApiError> {
-    let groups = ctx.member()?.leader_classic_groups();
+    let groups = ctx.cluster_node()?.leader_classic_groups();
     let is_visible = ctx.visibility_filter()?;
     Ok(groups.into_iter().filter(|group| is_visible(access::group(&group.name))).collect())
 }
@@ -172,10 +173,10 @@ pub async fn commit_classic(
     ctx: &RequestContext,
     request: ApiResult<ClassicCommit>,
 ) -> Result<(), ClassicGroupError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let ClassicCommit { group, offsets, caller } = request?;
     ctx.allow_reading(&group, offsets.iter().map(|offset| &offset.topic))?;
-    let time = EntryTime::from_ms(member.clock().now_ms());
+    let time = EntryTime::from_ms(cluster_node.clock().now_ms());
     // The commit is checked at its largest size, with the committer that the group may add to it.
     let member_id = caller.as_ref().map(|caller| caller.member.clone());
     let committer = member_id.map(|member| Committer { member, generation: Generation(0) });
@@ -184,23 +185,24 @@ pub async fn commit_classic(
     let commit = CommitOffsets { committer: None, ..commit };
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let outcome = match caller {
-        Some(caller) => member.commit_as_classic(commit, caller, deadline).boxed().await,
-        None => member.commit_offsets(commit, deadline).boxed().await,
+        Some(caller) => cluster_node.commit_as_classic(commit, caller, deadline).boxed().await,
+        None => cluster_node.commit_offsets(commit, deadline).boxed().await,
     };
-    let error = match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
-        GroupOutcome::Committed => {
-            member.metrics().group_offset_commits.inc();
-            return Ok(());
-        }
-        GroupOutcome::UnknownGroup
-        | GroupOutcome::UnknownMember
-        | GroupOutcome::NotEmpty { .. } => JoinRoundError::UnknownMember,
-        GroupOutcome::InstanceFenced => JoinRoundError::InstanceFenced,
-        GroupOutcome::Classic(ClassicOutcome::IllegalGeneration) => {
-            JoinRoundError::IllegalGeneration
-        }
-        GroupOutcome::Classic(ClassicOutcome::Rebalancing) => JoinRoundError::Rebalancing,
-        other => return Err(of_outcome(&group, &other).into()),
-    };
+    let error =
+        match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
+            GroupOutcome::Committed => {
+                cluster_node.metrics().group_offset_commits.inc();
+                return Ok(());
+            }
+            GroupOutcome::UnknownGroup
+            | GroupOutcome::UnknownMember
+            | GroupOutcome::NotEmpty { .. } => JoinRoundError::UnknownMember,
+            GroupOutcome::InstanceFenced => JoinRoundError::InstanceFenced,
+            GroupOutcome::Classic(ClassicOutcome::IllegalGeneration) => {
+                JoinRoundError::IllegalGeneration
+            }
+            GroupOutcome::Classic(ClassicOutcome::Rebalancing) => JoinRoundError::Rebalancing,
+            other => return Err(of_outcome(&group, &other).into()),
+        };
     Err(ClassicGroupError::JoinRound(error))
 }

@@ -9,53 +9,58 @@ use tokio::time::Instant;
 use crate::error::ApiError;
 use crate::route;
 use node_raft::RaftGroupError;
-use node_replica::member::{CoordinatorError, Member};
+use node_replica::cluster_node::{ClusterNode, CoordinatorError};
 use node_runtime::limits;
 
 /// Runs a read on the state of a group's coordinator, of which this node must have a replica.
 pub(super) async fn read_coordinator<R>(
-    member: &Member,
+    cluster_node: &ClusterNode,
     group: &GroupName,
     read: impl FnOnce(&GroupTable) -> R + Send,
 ) -> Result<R, ApiError> {
-    let coordinator = coordinator_of(member, group)?;
+    let coordinator = coordinator_of(cluster_node, group)?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let result = member.read_groups(coordinator, deadline, read).boxed().await;
-    result.map_err(|failure| coordinator_error(member, coordinator, failure, deadline))
+    let result = cluster_node.read_groups(coordinator, deadline, read).boxed().await;
+    result.map_err(|failure| coordinator_error(cluster_node, coordinator, failure, deadline))
 }
 
-pub(super) fn coordinator_of(member: &Member, group: &GroupName) -> Result<GroupId, ApiError> {
+pub(super) fn coordinator_of(
+    cluster_node: &ClusterNode,
+    group: &GroupName,
+) -> Result<GroupId, ApiError> {
     // There are no coordinators during bootstrap.
-    member.coordinator_of(group).ok_or_else(|| ApiError::not_leader("the coordinators", None))
+    cluster_node.coordinator_of(group).ok_or_else(|| ApiError::not_leader("the coordinators", None))
 }
 
 pub(super) fn group_error(
-    member: &Member,
+    cluster_node: &ClusterNode,
     group: &GroupName,
     failure: CoordinatorError,
     deadline: Instant,
 ) -> ApiError {
-    match coordinator_of(member, group) {
-        Ok(coordinator) => coordinator_error(member, coordinator, failure, deadline),
+    match coordinator_of(cluster_node, group) {
+        Ok(coordinator) => coordinator_error(cluster_node, coordinator, failure, deadline),
         Err(error) => error,
     }
 }
 
 pub(super) fn coordinator_error(
-    member: &Member,
+    cluster_node: &ClusterNode,
     coordinator: GroupId,
     failure: CoordinatorError,
     deadline: Instant,
 ) -> ApiError {
     let what = format!("coordinator {coordinator}");
     match failure {
-        CoordinatorError::NotHere { .. } => match member.registry().why_closed(coordinator) {
-            Some(why) => route::not_open(member, &what, coordinator, &why),
-            None => ApiError::not_leader(&what, route::leader_address(member, coordinator, None)),
+        CoordinatorError::NotHere { .. } => match cluster_node.registry().why_closed(coordinator) {
+            Some(why) => route::not_open(cluster_node, &what, coordinator, &why),
+            None => {
+                ApiError::not_leader(&what, route::leader_address(cluster_node, coordinator, None))
+            }
         },
         CoordinatorError::Level { needed } => ApiError::level_too_low(needed),
         CoordinatorError::Raft(RaftGroupError::NotLeader { leader }) => {
-            ApiError::not_leader(&what, route::leader_address(member, coordinator, leader))
+            ApiError::not_leader(&what, route::leader_address(cluster_node, coordinator, leader))
         }
         CoordinatorError::Raft(failure) => {
             ApiError::of_proposal(failure, &what, Instant::now() < deadline)

@@ -14,7 +14,7 @@ use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::names::TopicPartition;
 use crate::{ApiResult, RequestContext};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 /// A request to delete committed offsets.
@@ -35,7 +35,7 @@ pub async fn delete_offsets(
     ctx: &RequestContext,
     request: ApiResult<DeleteOffsetsRequest>,
 ) -> Result<BTreeSet<TopicName>, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let request = request?;
     let name = request.group.clone();
     let what = "delete offsets";
@@ -43,21 +43,21 @@ pub async fn delete_offsets(
         Operation::Delete,
         access::group(&name),
         what,
-        delete_unsubscribed(member, request).boxed(),
+        delete_unsubscribed(cluster_node, request).boxed(),
     )
     .await
 }
 
 async fn delete_unsubscribed(
-    member: Arc<Member>,
+    cluster_node: Arc<ClusterNode>,
     request: DeleteOffsetsRequest,
 ) -> Result<BTreeSet<TopicName>, ApiError> {
     let DeleteOffsetsRequest { group, partitions } = request;
     check_count(partitions.len())?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     loop {
-        let seen =
-            read_coordinator(&member, &group, |table| subscriptions_of(table, &group)).await?;
+        let seen = read_coordinator(&cluster_node, &group, |table| subscriptions_of(table, &group))
+            .await?;
         let seen = seen.map_err(|outcome| of_outcome(&group, &outcome))?;
         let free = partitions.iter().filter(|partition| !seen.consumed.contains(&partition.topic));
         let free: Vec<_> =
@@ -68,8 +68,8 @@ async fn delete_unsubscribed(
             return Ok(consumed);
         }
         let delete = DeleteOffsets { group: group.clone(), seen: seen.members, partitions: free };
-        let outcome = member.delete_offsets(delete, deadline).boxed().await;
-        match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
+        let outcome = cluster_node.delete_offsets(delete, deadline).boxed().await;
+        match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
             GroupOutcome::OffsetsDeleted { .. } => return Ok(consumed),
             GroupOutcome::MembersChanged if Instant::now() < deadline => {}
             GroupOutcome::MembersChanged => {

@@ -14,8 +14,8 @@ use super::coordinator::{group_error, of_outcome, read_coordinator};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext};
-use node_replica::member::Assignment;
-pub use node_replica::member::{KafkaHeartbeatRequest, LeaderConsumerGroup};
+use node_replica::cluster_node::Assignment;
+pub use node_replica::cluster_node::{KafkaHeartbeatRequest, LeaderConsumerGroup};
 use node_runtime::limits;
 
 /// The response to a KIP-848 heartbeat.
@@ -29,35 +29,36 @@ pub struct KafkaHeartbeatResponse {
 }
 
 /// Handles a KIP-848 heartbeat.
-pub async fn check_kafka_heartbeat(
+pub async fn handle_kafka_heartbeat(
     ctx: &RequestContext,
     request: ApiResult<KafkaHeartbeatRequest>,
 ) -> Result<KafkaHeartbeatResponse, ApiError> {
     let handled = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let heartbeat = request?;
         ctx.allow_reading(&heartbeat.group, heartbeat.topics.iter().flatten())?;
         heartbeat.check().map_err(|error| ApiError::invalid(error.to_string()))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         if let Some(pattern) = heartbeat.pattern.as_ref().filter(|pattern| !pattern.is_empty()) {
-            let matched = member.topics_matching(pattern);
+            let matched = cluster_node.topics_matching(pattern);
             matched.map_err(|error| ApiError::invalid(format!("pattern: {error}")))?;
         }
         let group = &heartbeat.group;
-        let outcome = member.check_kafka_heartbeat(&heartbeat, deadline).boxed().await;
-        let outcome = outcome.map_err(|failure| group_error(&member, group, failure, deadline))?;
+        let outcome = cluster_node.handle_kafka_heartbeat(&heartbeat, deadline).boxed().await;
+        let outcome =
+            outcome.map_err(|failure| group_error(&cluster_node, group, failure, deadline))?;
         let GroupOutcome::HeartbeatAccepted { .. } = outcome else {
             return Err(of_outcome(group, &outcome));
         };
         let assignment =
-            member.member_assignment(group, (&heartbeat.member, heartbeat.instance.as_ref()));
+            cluster_node.member_assignment(group, &heartbeat.member, heartbeat.instance.as_ref());
         let assignment =
-            assignment.map_err(|failure| group_error(&member, group, failure, deadline))?;
+            assignment.map_err(|failure| group_error(&cluster_node, group, failure, deadline))?;
         let mut assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;
         // A subscription pattern may match topics that the caller may not see.
         let is_visible = ctx.visibility_filter()?;
         assignment.assigned.retain(|topic, _| is_visible(access::topic(topic)));
-        let interval_ms = member.metadata().settings().group_heartbeat_interval_ms(group);
+        let interval_ms = cluster_node.metadata().settings().group_heartbeat_interval_ms(group);
         let interval = interval_ms.map(|ms| Duration::from_millis(ms.into()));
         Ok(response_of(
             &heartbeat,
@@ -102,10 +103,10 @@ pub async fn check_member(
     request: ApiResult<(GroupName, MemberId, i32)>,
 ) -> Result<(), ApiError> {
     let checked = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let (group, id, epoch) = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
-        let outcome = read_coordinator(&member, &group, |table| {
+        let outcome = read_coordinator(&cluster_node, &group, |table| {
             let consumer_group = table.consumer_group(&group)?;
             let Some((joined, found)) = consumer_group.member(&id) else {
                 return Some(GroupOutcome::UnknownMember);
@@ -129,12 +130,13 @@ pub async fn describe_consumer_group(
     request: ApiResult<GroupName>,
 ) -> Result<Option<LeaderConsumerGroup>, ApiError> {
     let described = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let group = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let found = member.leader_consumer_group(&group, deadline).boxed().await;
-        let found = found.map_err(|failure| group_error(&member, &group, failure, deadline))?;
+        let found = cluster_node.leader_consumer_group(&group, deadline).boxed().await;
+        let found =
+            found.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))?;
         let is_visible = ctx.visibility_filter()?;
         Ok(found.filter(|found| {
             super::topics_of(&found.consumer_group).all(|topic| is_visible(access::topic(topic)))

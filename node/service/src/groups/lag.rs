@@ -8,7 +8,7 @@ use node_core::ids::{GroupName, MemberId, TopicName};
 use tokio::time::Instant;
 
 use crate::error::ApiError;
-use node_replica::member::{MeasuredPosition, Member, PositionQuery};
+use node_replica::cluster_node::{ClusterNode, MeasuredPosition, PositionQuery};
 use node_runtime::limits;
 
 /// A group's lag in one partition.
@@ -84,8 +84,11 @@ fn members_of<'a>(
 }
 
 /// Measures the lag of each partition. Partitions of deleted topics are omitted.
-pub(super) async fn lags(member: &Member, PartitionStates(states): PartitionStates) -> Vec<Lag> {
-    let metadata = member.metadata();
+pub(super) async fn lags(
+    cluster_node: &ClusterNode,
+    PartitionStates(states): PartitionStates,
+) -> Vec<Lag> {
+    let metadata = cluster_node.metadata();
     let mut queries = Vec::with_capacity(states.len());
     let mut rows = Vec::with_capacity(states.len());
     for ((topic, partition), state) in states {
@@ -94,7 +97,7 @@ pub(super) async fn lags(member: &Member, PartitionStates(states): PartitionStat
         rows.push((topic, partition, state));
     }
     let deadline = Instant::now() + limits::POSITIONS_WITHIN;
-    let measured = member.measure(&queries, deadline).await;
+    let measured = cluster_node.measure(&queries, deadline).await;
     rows.into_iter()
         .zip(measured)
         .map(|((topic, partition, state), measured)| {
@@ -107,11 +110,11 @@ pub(super) async fn lags(member: &Member, PartitionStates(states): PartitionStat
 /// Rejects a commit beyond a partition's end. If the end can't be determined, the commit is
 /// accepted, so that a group can keep committing while one of its partitions has no leader.
 pub(super) async fn within_ends(
-    member: &Member,
+    cluster_node: &ClusterNode,
     commit: &CommitOffsets,
     deadline: Instant,
 ) -> Result<(), ApiError> {
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let queries = commit.offsets.iter().filter_map(|wanted| {
         let group = metadata.partition_group(&wanted.topic, wanted.partition)?;
         let query = PositionQuery { group, offset: Some(wanted.offset) };
@@ -119,7 +122,9 @@ pub(super) async fn within_ends(
     });
     let (wanted, queries): (Vec<_>, Vec<PositionQuery>) = queries.unzip();
     let deadline = deadline.min(Instant::now() + limits::POSITIONS_WITHIN);
-    let Some((at, measured)) = member.beyond_end(&queries, deadline).await else { return Ok(()) };
+    let Some((at, measured)) = cluster_node.beyond_end(&queries, deadline).await else {
+        return Ok(());
+    };
     let wanted = wanted[at];
     let message = format!(
         "offset {} of {}/{} lies beyond its end, {}; nobody can have consumed so far: was the \

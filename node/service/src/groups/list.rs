@@ -12,7 +12,7 @@ use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, route};
 pub use node_raft::peer::{GroupNames, GroupsPage};
-use node_replica::member::{CoordinatorError, Member};
+use node_replica::cluster_node::{ClusterNode, CoordinatorError};
 use node_runtime::limits;
 
 /// Returns a page of at most [`limits::GROUPS_LISTED_MAX`] names. A limit of 0 means this maximum.
@@ -21,9 +21,9 @@ pub async fn list(
     request: ApiResult<GroupsPage>,
 ) -> Result<GroupNames, ApiError> {
     let listed = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let count = member.metadata().coordinator_count();
+        let count = cluster_node.metadata().coordinator_count();
         if count == 0 {
             return Err(ApiError::not_leader("the coordinators", None));
         }
@@ -36,7 +36,7 @@ pub async fn list(
         let mut more = false;
         let mut of_topic = page.topic.is_some();
         for coordinator in coordinators(&page.coordinators, count) {
-            let found = visible_names(ctx, &member, &page, coordinator, deadline).await?;
+            let found = visible_names(ctx, &cluster_node, &page, coordinator, deadline).await?;
             more |= found.more;
             of_topic &= found.of_topic;
             names.extend(found.names);
@@ -66,7 +66,7 @@ fn coordinators(named: &[GroupId], count: u32) -> impl Iterator<Item = GroupId> 
 /// Fills a page with one coordinator's groups, reading past those that the caller may not see.
 async fn visible_names(
     ctx: &RequestContext,
-    member: &Member,
+    cluster_node: &ClusterNode,
     page: &GroupsPage,
     coordinator: GroupId,
     deadline: Instant,
@@ -75,7 +75,7 @@ async fn visible_names(
     let mut names = Vec::new();
     let is_visible = ctx.visibility_filter()?;
     loop {
-        let mut found = names_of(ctx, member, &next, coordinator, deadline).await?;
+        let mut found = names_of(ctx, cluster_node, &next, coordinator, deadline).await?;
         next.after = found.names.last().and_then(|name| name.parse().ok());
         next.limit = 0;
         found.names.retain(|name| name.parse().is_ok_and(|name| is_visible(access::group(&name))));
@@ -89,7 +89,7 @@ async fn visible_names(
 /// Reads the group names of one coordinator from the local replica, or else from another node.
 async fn names_of(
     ctx: &RequestContext,
-    member: &Member,
+    cluster_node: &ClusterNode,
     page: &GroupsPage,
     coordinator: GroupId,
     deadline: Instant,
@@ -102,7 +102,7 @@ async fn names_of(
         let names = groups.by_ref().take(limit_of(page)).map(ToString::to_string).collect();
         GroupNames { names, more: groups.next().is_some(), of_topic: page.topic.is_some() }
     };
-    let failure = match member.read_groups(coordinator, deadline, names).boxed().await {
+    let failure = match cluster_node.read_groups(coordinator, deadline, names).boxed().await {
         Ok(names) => return Ok(names),
         Err(failure) => failure,
     };
@@ -111,24 +111,24 @@ async fn names_of(
     match failure {
         CoordinatorError::NotHere { .. } if !asks_only_this_node => {
             let page = GroupsPage { coordinators: vec![coordinator], ..page.clone() };
-            names_elsewhere(ctx, member, page, coordinator, deadline).await
+            names_elsewhere(ctx, cluster_node, page, coordinator, deadline).await
         }
-        failure => Err(coordinator_error(member, coordinator, failure, deadline)),
+        failure => Err(coordinator_error(cluster_node, coordinator, failure, deadline)),
     }
 }
 
 async fn names_elsewhere(
     ctx: &RequestContext,
-    member: &Member,
+    cluster_node: &ClusterNode,
     page: GroupsPage,
     coordinator: GroupId,
     deadline: Instant,
 ) -> Result<GroupNames, ApiError> {
-    let metadata = member.metadata();
+    let metadata = cluster_node.metadata();
     let replicas = metadata.groups().get(&coordinator).map_or(&[][..], |group| &group.replicas);
     for replica in replicas {
         let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() || !member.liveness().is_alive(replica.node) {
+        if left.is_zero() || !cluster_node.liveness().is_alive(replica.node) {
             continue;
         }
         let Some(link) = ctx.node_ctx.peers.get(replica.node) else { continue };
@@ -138,5 +138,5 @@ async fn names_elsewhere(
         }
     }
     let what = format!("coordinator {coordinator}");
-    Err(ApiError::not_leader(&what, route::leader_address(member, coordinator, None)))
+    Err(ApiError::not_leader(&what, route::leader_address(cluster_node, coordinator, None)))
 }

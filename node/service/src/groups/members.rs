@@ -1,7 +1,5 @@
 //! Heartbeats, assignments and leaving, for the members of groups that use the native protocol.
 //! KIP-848 consumers also leave through [`leave`].
-//!
-//! The type [`Member`] is this node, as a member of the cluster. A consumer is a [`MemberId`].
 
 use std::time::Duration;
 
@@ -16,8 +14,8 @@ use tokio::time::Instant;
 use super::coordinator::{group_error, of_outcome};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext};
-pub use node_replica::member::Assignment;
-use node_replica::member::Member;
+pub use node_replica::cluster_node::Assignment;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 /// A member's heartbeat.
@@ -58,14 +56,14 @@ pub async fn heartbeat(
     ctx: &RequestContext,
     request: ApiResult<MemberHeartbeat>,
 ) -> Result<MemberHeartbeatResult, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let request = request?;
     ctx.allow_reading(&request.group, &request.profile.topics)?;
-    ctx.unless_stopped(handle_heartbeat(&member, request)).await
+    ctx.unless_stopped(handle_heartbeat(&cluster_node, request)).await
 }
 
 async fn handle_heartbeat(
-    member: &Member,
+    cluster_node: &ClusterNode,
     request: MemberHeartbeat,
 ) -> Result<MemberHeartbeatResult, ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
@@ -78,17 +76,17 @@ async fn handle_heartbeat(
         profile,
         owned,
         topics: TopicUpdate::default(),
-        time: EntryTime::from_ms(member.clock().now_ms()),
+        time: EntryTime::from_ms(cluster_node.clock().now_ms()),
     };
     heartbeat.check().map_err(|error| ApiError::invalid(error.to_string()))?;
     let wait = wait.min(session / 3).min(limits::GROUP_HEARTBEAT_WAIT_MAX);
-    let outcome = member.handle_member_heartbeat(heartbeat.clone(), deadline).boxed().await;
-    let outcome =
-        outcome.map_err(|failure| group_error(member, &heartbeat.group, failure, deadline))?;
+    let outcome = cluster_node.handle_member_heartbeat(heartbeat.clone(), deadline).boxed().await;
+    let outcome = outcome
+        .map_err(|failure| group_error(cluster_node, &heartbeat.group, failure, deadline))?;
     let GroupOutcome::HeartbeatAccepted { .. } = outcome else {
         return Err(of_outcome(&heartbeat.group, &outcome));
     };
-    let assignment = await_assignment(member, &heartbeat, Instant::now() + wait).await?;
+    let assignment = await_assignment(cluster_node, &heartbeat, Instant::now() + wait).await?;
     let is_new_generation = assignment.generation != heartbeat.generation;
     // A member that long-polls sends its next heartbeat at once, so the coordinator always has one
     // to respond to. The exception is a member that does not report all partitions of its current
@@ -106,18 +104,18 @@ async fn handle_heartbeat(
 /// Waits until the member has a new generation or new partitions, or until `until`, and returns its
 /// assignment.
 async fn await_assignment(
-    member: &Member,
+    cluster_node: &ClusterNode,
     heartbeat: &Heartbeat,
     until: Instant,
 ) -> Result<Assignment, ApiError> {
     let Heartbeat { group, member: id, profile, .. } = heartbeat;
-    let failed = |failure| group_error(member, group, failure, until);
-    let mut changes = member.group_changes(group).map_err(failed)?;
+    let failed = |failure| group_error(cluster_node, group, failure, until);
+    let mut changes = cluster_node.group_changes(group).map_err(failed)?;
     loop {
         changes.mark_unchanged();
         // This also checks that this node still leads the coordinator.
         let assignment =
-            member.member_assignment(group, (id, profile.instance.as_ref())).map_err(failed)?;
+            cluster_node.member_assignment(group, id, profile.instance.as_ref()).map_err(failed)?;
         let assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;
         let is_new_generation = assignment.generation != heartbeat.generation;
         if is_new_generation
@@ -126,7 +124,7 @@ async fn await_assignment(
         {
             return Ok(assignment);
         }
-        member.group_changed(group, &mut changes, until).await.map_err(failed)?;
+        cluster_node.group_changed(group, &mut changes, until).await.map_err(failed)?;
     }
 }
 
@@ -140,14 +138,14 @@ fn has_new_partitions(heartbeat: &Heartbeat, assignment: &Assignment) -> bool {
 /// Removes a member from its group.
 pub async fn leave(ctx: &RequestContext, request: ApiResult<Leave>) -> Result<(), ApiError> {
     let left = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let Leave { group, member: id, stays } = request?;
         ctx.allow_reading(&group, [])?;
-        let time = EntryTime::from_ms(member.clock().now_ms());
+        let time = EntryTime::from_ms(cluster_node.clock().now_ms());
         let leave = LeaveGroup { group: group.clone(), member: id, stays, time };
-        let outcome = member.leave_group(leave, deadline).boxed().await;
-        match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
+        let outcome = cluster_node.leave_group(leave, deadline).boxed().await;
+        match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
             GroupOutcome::Left => Ok(()),
             other => Err(of_outcome(&group, &other)),
         }

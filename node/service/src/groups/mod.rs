@@ -38,8 +38,8 @@ pub use self::classic::{
 use self::coordinator::{coordinator_of, group_error, of_outcome, read_coordinator};
 pub use self::deletion::{DeleteOffsetsRequest, delete_offsets};
 pub use self::kafka::{
-    KafkaHeartbeatRequest, KafkaHeartbeatResponse, LeaderConsumerGroup, check_kafka_heartbeat,
-    check_member, describe_consumer_group,
+    KafkaHeartbeatRequest, KafkaHeartbeatResponse, LeaderConsumerGroup, check_member,
+    describe_consumer_group, handle_kafka_heartbeat,
 };
 pub use self::lag::Lag;
 pub use self::list::{GroupNames, GroupsPage, list};
@@ -49,7 +49,7 @@ pub use self::members::{
 use super::error::ApiError;
 use super::{ApiResult, RequestContext, deadline, names, route};
 use crate::access::{self, Operation};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 /// A request to commit offsets atomically.
@@ -142,36 +142,36 @@ pub fn offset_commit(
 
 /// Commits all offsets or none.
 pub async fn commit(ctx: &RequestContext, request: ApiResult<Commit>) -> Result<(), ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let request = request?;
     ctx.allow_reading(&request.group, request.offsets.iter().map(|offset| &offset.topic))?;
     if !request.reset || request.committer.is_some() {
-        return commit_in(member, request).await;
+        return commit_in(cluster_node, request).await;
     }
     let name = request.group.clone();
     ctx.run_audited(
         Operation::Read,
         access::group(&name),
         "reset offsets",
-        commit_in(member, request).boxed(),
+        commit_in(cluster_node, request).boxed(),
     )
     .await
 }
 
-async fn commit_in(member: Arc<Member>, request: Commit) -> Result<(), ApiError> {
+async fn commit_in(cluster_node: Arc<ClusterNode>, request: Commit) -> Result<(), ApiError> {
     let Commit { group, offsets, committer, reset, within } = request;
-    let time = EntryTime::from_ms(member.clock().now_ms());
+    let time = EntryTime::from_ms(cluster_node.clock().now_ms());
     let commit = CommitOffsets { group: group.clone(), offsets, committer, reset, time };
     commit.check().map_err(|error| ApiError::invalid(format!("offsets: {error}")))?;
     let deadline = deadline(Instant::now(), within);
     // Offsets of a topic that does not exist would be acknowledged, and soon garbage-collected.
     let partitions = commit.offsets.iter().map(|offset| (&offset.topic, offset.partition));
-    route::partitions_exist(&member, partitions, deadline).await?;
-    lag::within_ends(&member, &commit, deadline).boxed().await?;
-    let outcome = member.commit_offsets(commit, deadline).boxed().await;
-    match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
+    route::partitions_exist(&cluster_node, partitions, deadline).await?;
+    lag::within_ends(&cluster_node, &commit, deadline).boxed().await?;
+    let outcome = cluster_node.commit_offsets(commit, deadline).boxed().await;
+    match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
         GroupOutcome::Committed => {
-            member.metrics().group_offset_commits.inc();
+            cluster_node.metrics().group_offset_commits.inc();
             Ok(())
         }
         other => Err(of_outcome(&group, &other)),
@@ -184,13 +184,14 @@ pub async fn fetch_offsets(
     request: ApiResult<FetchOffsets>,
 ) -> Result<Vec<Committed>, ApiError> {
     let fetched = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let FetchOffsets { group, partitions } = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         // Recreated topics are read BEFORE the offsets: their old offsets may be purged at any
         // moment.
-        let recreated_topics = member.recreated_topics(coordinator_of(&member, &group)?);
-        let offsets = read_coordinator(&member, &group, |table| {
+        let recreated_topics =
+            cluster_node.recreated_topics(coordinator_of(&cluster_node, &group)?);
+        let offsets = read_coordinator(&cluster_node, &group, |table| {
             offsets_of(table, &group, partitions.as_deref())
         })
         .await?;
@@ -209,11 +210,11 @@ pub async fn describe(
     request: ApiResult<Describe>,
 ) -> Result<Description, ApiError> {
     let described = async {
-        let member = ctx.member()?;
+        let cluster_node = ctx.cluster_node()?;
         let Describe { group, with_lag } = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         let (offsets, consumer_group, classic, states) =
-            read_coordinator(&member, &group, |table| {
+            read_coordinator(&cluster_node, &group, |table| {
                 let states = with_lag.then(|| lag::states(table, &group));
                 let classic = table.classic(&group).cloned();
                 (
@@ -225,11 +226,11 @@ pub async fn describe(
             })
             .await?;
         let mut offsets = offsets.ok_or_else(|| ApiError::unknown_group(group.as_str()))?;
-        let coordinator = coordinator_of(&member, &group)?;
-        let leader = member.leader_of(coordinator);
-        let leader = leader.and_then(|(replica, _)| member.label_of(replica.node));
+        let coordinator = coordinator_of(&cluster_node, &group)?;
+        let leader = cluster_node.leader_of(coordinator);
+        let leader = leader.and_then(|(replica, _)| cluster_node.label_of(replica.node));
         let mut lags = match states {
-            Some(states) => lag::lags(&member, states).boxed().await,
+            Some(states) => lag::lags(&cluster_node, states).boxed().await,
             None => Vec::new(),
         };
         let is_visible = ctx.visibility_filter()?;
@@ -247,7 +248,7 @@ pub async fn describe(
 
 /// Deletes a group from its coordinator.
 pub async fn delete(ctx: &RequestContext, request: ApiResult<GroupName>) -> Result<(), ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let request = request?;
     let name = request.clone();
     let what = "delete";
@@ -255,15 +256,15 @@ pub async fn delete(ctx: &RequestContext, request: ApiResult<GroupName>) -> Resu
         Operation::Delete,
         access::group(&name),
         what,
-        delete_in(member, request).boxed(),
+        delete_in(cluster_node, request).boxed(),
     )
     .await
 }
 
-async fn delete_in(member: Arc<Member>, group: GroupName) -> Result<(), ApiError> {
+async fn delete_in(cluster_node: Arc<ClusterNode>, group: GroupName) -> Result<(), ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let outcome = member.delete_group(group.clone(), deadline).boxed().await;
-    match outcome.map_err(|failure| group_error(&member, &group, failure, deadline))? {
+    let outcome = cluster_node.delete_group(group.clone(), deadline).boxed().await;
+    match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
         GroupOutcome::Deleted => Ok(()),
         other => Err(of_outcome(&group, &other)),
     }

@@ -56,7 +56,7 @@ pub async fn find(
     memory: &mut Reservation,
 ) -> Result<Found, ApiError> {
     let found = async {
-        ctx.member()?;
+        ctx.cluster_node()?;
         let Find { partition, mut terms, offset, except, wait, level } = request?;
         let count = terms.len();
         let most = limits::FIND_TERMS_MAX;
@@ -88,7 +88,7 @@ impl Source {
             return Ok(());
         }
         let topic = &self.name.topic;
-        let metadata = route::fresh_metadata(&self.member, deadline);
+        let metadata = route::fresh_metadata(&self.cluster_node, deadline);
         if metadata.await?.topics().get(topic).is_some_and(|record| record.config.events.indexed) {
             Ok(())
         } else {

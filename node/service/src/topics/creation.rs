@@ -20,7 +20,7 @@ use super::{Created, Repeat, Topic, await_leaders, formed_metadata, propose};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, names};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 /// A request to create a topic.
@@ -71,11 +71,12 @@ impl NewTopic {
 
 /// Creates a topic, and waits for its partitions to elect leaders, until the deadline.
 pub async fn create(ctx: &RequestContext, request: ApiResult<NewTopic>) -> Result<Topic, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let request = request?;
-    let count = request.partitions.unwrap_or(member.metadata().settings().partitions_default());
+    let count =
+        request.partitions.unwrap_or(cluster_node.metadata().settings().partitions_default());
     let what = format!("create with {count} partitions");
-    let created = create_in(&member, &request).boxed();
+    let created = create_in(&cluster_node, &request).boxed();
     ctx.run_audited(Operation::Create, access::topic(&request.name), what, created).await
 }
 
@@ -84,19 +85,19 @@ pub async fn check_creation(
     ctx: &RequestContext,
     request: ApiResult<NewTopic>,
 ) -> Result<Planned, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let request = request?;
     ctx.allow(Operation::Create, access::topic(&request.name))?;
-    let metadata = formed_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
-    plan(&member, &metadata, &request).map(|(planned, _)| planned)
+    let metadata = formed_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
+    plan(&cluster_node, &metadata, &request).map(|(planned, _)| planned)
 }
 
-async fn create_in(member: &Member, request: &NewTopic) -> Result<Topic, ApiError> {
+async fn create_in(cluster_node: &ClusterNode, request: &NewTopic) -> Result<Topic, ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let metadata = formed_metadata(member, deadline).await?;
-    let (Planned { id, partitions, .. }, command) = plan(member, &metadata, request)?;
+    let metadata = formed_metadata(cluster_node, deadline).await?;
+    let (Planned { id, partitions, .. }, command) = plan(cluster_node, &metadata, request)?;
     // A retry is safe: the topic id distinguishes it from a second topic of the same name.
-    match propose(member, command, Repeat::Harmless, deadline).await? {
+    match propose(cluster_node, command, Repeat::Harmless, deadline).await? {
         MetadataOutcome::TopicCreated => {}
         other => return Err(ApiError::of_topic_outcome(other, request.name.as_str())),
     }
@@ -105,11 +106,11 @@ async fn create_in(member: &Member, request: &NewTopic) -> Result<Topic, ApiErro
         tracing::warn!(topic, "settings without effect are not stored before feature level 5");
     }
     let created = Created { id, partitions, what: "the creation of the topic" };
-    await_leaders(member, &request.name, created, deadline).await
+    await_leaders(cluster_node, &request.name, created, deadline).await
 }
 
 fn plan(
-    member: &Member,
+    cluster_node: &ClusterNode,
     metadata: &MetadataState,
     request: &NewTopic,
 ) -> Result<(Planned, MetadataCommand), ApiError> {
@@ -133,7 +134,7 @@ fn plan(
         partitions,
         replication_factor: request.replication_factor,
         config: config.clone(),
-        time: EntryTime::from_ms(member.clock().now_ms()),
+        time: EntryTime::from_ms(cluster_node.clock().now_ms()),
     };
     let assignment = assignment(metadata, &request.nodes)?;
     let possible = metadata.may_create_topic(&create, assignment.as_ref());

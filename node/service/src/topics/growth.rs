@@ -47,10 +47,11 @@ pub async fn check_growth(
     ctx: &RequestContext,
     request: ApiResult<MorePartitions>,
 ) -> Result<Growth, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let MorePartitions { topic: name, partitions, nodes } = request?;
     ctx.allow(Operation::Alter, access::topic(&name))?;
-    let metadata = route::fresh_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
+    let metadata =
+        route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
     let topic = metadata.topics().get(&name);
     let topic = topic.ok_or_else(|| ApiError::unknown_topic(name.as_str()))?;
     let add = AddPartitions { name, id: topic.id, partitions };
@@ -73,11 +74,11 @@ pub async fn check_growth(
 
 /// Adds the partitions, and waits for them to elect leaders, until the deadline. Idempotent.
 pub async fn grow(ctx: &RequestContext, growth: Growth) -> Result<Topic, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let Growth { add: AddPartitions { name, id, partitions }, command, .. } = growth;
     let grown = async {
-        match propose(&member, command, Repeat::Harmless, deadline).await? {
+        match propose(&cluster_node, command, Repeat::Harmless, deadline).await? {
             MetadataOutcome::PartitionsAdded => Ok(()),
             other => Err(ApiError::of_topic_outcome(other, name.as_str())),
         }
@@ -85,5 +86,5 @@ pub async fn grow(ctx: &RequestContext, growth: Growth) -> Result<Topic, ApiErro
     let what = format!("grow to {partitions} partitions");
     ctx.run_audited(Operation::Alter, access::topic(&name), what, Box::pin(grown)).await?;
     let created = Created { id, partitions, what: "the creation of the partitions" };
-    await_leaders(&member, &name, created, deadline).await
+    await_leaders(&cluster_node, &name, created, deadline).await
 }

@@ -21,7 +21,7 @@ use super::{Repeat, Topic, describe_in, formed_metadata, metadata_for_clients, p
 use crate::access::{self, Operation, Resource};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, route};
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 /// The resource to which settings belong.
@@ -56,8 +56,8 @@ impl Owner {
 impl<'a> View<'a> {
     /// Takes a snapshot that is fresh enough to tell whether these topics exist.
     pub async fn new(ctx: &'a RequestContext, topics: &[TopicName]) -> Result<View<'a>, ApiError> {
-        let member = ctx.member()?;
-        let metadata = ctx.unless_stopped(metadata_for_clients(&member, topics)).await?;
+        let cluster_node = ctx.cluster_node()?;
+        let metadata = ctx.unless_stopped(metadata_for_clients(&cluster_node, topics)).await?;
         Ok(View { ctx, metadata })
     }
 
@@ -94,17 +94,17 @@ pub fn parse_edits<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>
 
 /// Applies the edits atomically.
 pub async fn alter(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
-    let member = ctx.member()?;
-    let altered = alter_in(&member, owner, edits).boxed();
+    let cluster_node = ctx.cluster_node()?;
+    let altered = alter_in(&cluster_node, owner, edits).boxed();
     ctx.run_audited(Operation::AlterConfigs, owner.resource(), audit_text(owner, edits), altered)
         .await
 }
 
 /// Checks all that [`alter`] checks. Changes nothing.
 pub async fn check(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     ctx.allow(Operation::AlterConfigs, owner.resource())?;
-    let metadata = formed_metadata(&member, Instant::now() + limits::CALL_WITHIN).await?;
+    let metadata = formed_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
     plan(&metadata, owner, edits).map(drop)
 }
 
@@ -114,10 +114,10 @@ pub async fn alter_topic(
     name: ApiResult<TopicName>,
     edits: &[Edit],
 ) -> Result<Topic, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let name = name?;
     let metadata = altered(ctx, &Owner::Topic(name.clone()), edits).await?;
-    describe_in(&member, &metadata, &name)
+    describe_in(&cluster_node, &metadata, &name)
 }
 
 /// Edits the cluster's settings, and returns the updated ones.
@@ -146,7 +146,7 @@ async fn altered(
     owner: &Owner,
     edits: &[Edit],
 ) -> Result<Arc<MetadataState>, ApiError> {
-    let member = ctx.member()?;
+    let cluster_node = ctx.cluster_node()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     if edits.is_empty() {
         return Err(ApiError::invalid("configs: name at least one setting to change"));
@@ -154,15 +154,19 @@ async fn altered(
     alter(ctx, owner, edits).await?;
     // The change has been applied; only reading its result failed.
     let unseen = |_| ApiError::outcome_unknown("the change of the settings", false);
-    route::fresh_metadata(&member, deadline).await.map_err(unseen)
+    route::fresh_metadata(&cluster_node, deadline).await.map_err(unseen)
 }
 
-async fn alter_in(member: &Member, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
+async fn alter_in(
+    cluster_node: &ClusterNode,
+    owner: &Owner,
+    edits: &[Edit],
+) -> Result<(), ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     loop {
-        let metadata = formed_metadata(member, deadline).await?;
+        let metadata = formed_metadata(cluster_node, deadline).await?;
         let Some(command) = plan(&metadata, owner, edits)? else { return Ok(()) };
-        match propose(member, command, Repeat::Harmful, deadline).await? {
+        match propose(cluster_node, command, Repeat::Harmful, deadline).await? {
             MetadataOutcome::TopicAltered | MetadataOutcome::Configured => return Ok(()),
             MetadataOutcome::SettingsStale if Instant::now() < deadline => {}
             other => return Err(ApiError::of_topic_outcome(other, owner.name())),

@@ -28,7 +28,7 @@ impl Network for Resolver {
 
 /// The address of each member, according to the metadata on `node`.
 fn addresses(node: &TestNode) -> BTreeMap<NodeUuid, String> {
-    let metadata = node.member().metadata();
+    let metadata = node.cluster_node().metadata();
     metadata.members().map(|(uuid, record)| (uuid, record.address.to_string())).collect()
 }
 
@@ -39,8 +39,9 @@ async fn a_call_that_reaches_another_node_is_refused_and_the_name_is_resolved_ag
     let root = tempfile::tempdir().expect("a directory");
     let nodes = three_nodes(root.path()).await;
     let resolver = Arc::new(Resolver(Mutex::new(nodes[1].address.clone())));
-    let link = Peers::new(resolver.clone()).link(nodes[0].member().me(), "first.invalid:9400");
-    let request = pb::SurveyRequest { cluster_id: nodes[0].member().cluster_id().into() };
+    let link =
+        Peers::new(resolver.clone()).link(nodes[0].cluster_node().me(), "first.invalid:9400");
+    let request = pb::SurveyRequest { cluster_id: nodes[0].cluster_node().cluster_id().into() };
     let cluster_report =
         async || link.cluster_report(request.clone(), Duration::from_secs(10)).await;
 
@@ -71,7 +72,7 @@ async fn a_cluster_that_starts_on_other_addresses_comes_together_again() {
         nodes.push(start(label, *port, &directory, &[&first]).await);
     }
     let moved: BTreeMap<NodeUuid, String> =
-        nodes.iter().map(|node| (node.member().me(), node.address.clone())).collect();
+        nodes.iter().map(|node| (node.cluster_node().me(), node.address.clone())).collect();
     for node in &nodes {
         until("word of every move", async || (addresses(node) == moved).then_some(())).await;
     }
@@ -127,15 +128,15 @@ async fn a_member_that_nobody_has_reached_yet_is_found_after_it_has_moved() {
     let directory = root.path().join("4");
     keep_metadata_from(&format!("127.0.0.1:{port}"), &nodes, &faults).await;
     let fourth = start(4, port, &directory, &[&nodes[0].address]).await;
-    until("it to join", async || fourth.node.bootstrap().member().map(drop)).await;
+    until("it to join", async || fourth.node.bootstrap().cluster_node().map(drop)).await;
     fourth.node.stop().await;
-    assert!(fourth.member().metadata().cluster_id().is_none());
+    assert!(fourth.cluster_node().metadata().cluster_id().is_none());
     drop(fourth);
 
     let fourth = start(4, free_port(), &directory, &[&nodes[0].address]).await;
     until("it to serve", async || fourth.node.bootstrap().not_ready().is_none().then_some(()))
         .await;
-    let me = fourth.member().me();
+    let me = fourth.cluster_node().me();
     until("word of the move", async || (addresses(&nodes[1])[&me] == fourth.address).then_some(()))
         .await;
 }

@@ -10,7 +10,7 @@ use node_core::groups::classic::{ClassicGeneration, ClassicMember, ClassicProtoc
 use node_core::ids::MemberId;
 
 use super::*;
-use node_replica::member::CoordinatorError;
+use node_replica::cluster_node::CoordinatorError;
 
 fn group() -> GroupName {
     GroupName::new("billing").expect("a name")
@@ -74,8 +74,8 @@ impl Client {
     }
 
     async fn heartbeat(&self, nodes: &[TestNode]) -> Result<(), JoinRoundError> {
-        on_leader(nodes, async |member| {
-            member.handle_classic_heartbeat(&group(), &self.caller(), deadline_in(5)).await
+        on_leader(nodes, async |cluster_node| {
+            cluster_node.handle_classic_heartbeat(&group(), &self.caller(), deadline_in(5)).await
         })
         .await
     }
@@ -95,8 +95,8 @@ impl Client {
             reset: false,
             time: EntryTime::from_ms(1),
         };
-        on_leader(nodes, async |member| {
-            member.commit_as_classic(commit.clone(), self.caller(), deadline_in(5)).await
+        on_leader(nodes, async |cluster_node| {
+            cluster_node.commit_as_classic(commit.clone(), self.caller(), deadline_in(5)).await
         })
         .await
     }
@@ -104,11 +104,11 @@ impl Client {
 
 async fn on_leader<T>(
     nodes: &[TestNode],
-    mut call: impl AsyncFnMut(Arc<Member>) -> Result<T, CoordinatorError>,
+    mut call: impl AsyncFnMut(Arc<ClusterNode>) -> Result<T, CoordinatorError>,
 ) -> T {
     until("a coordinator's leader", async || {
         for node in nodes {
-            if let Ok(response) = call(node.member()).await {
+            if let Ok(response) = call(node.cluster_node()).await {
                 return Some(response);
             }
         }
@@ -118,8 +118,8 @@ async fn on_leader<T>(
 }
 
 async fn send(nodes: &[TestNode], request: Request) -> Reply {
-    on_leader(nodes, async |member| {
-        member.handle_classic_request(&group(), request.clone(), deadline_in(5)).await
+    on_leader(nodes, async |cluster_node| {
+        cluster_node.handle_classic_request(&group(), request.clone(), deadline_in(5)).await
     })
     .await
 }
@@ -141,9 +141,9 @@ async fn members_of_a_classic_group_join_and_survive_a_coordinator_failover() {
     assert_eq!(a.commit(&nodes, 7).await, GroupOutcome::Committed);
     assert_eq!(a.commit(&nodes, 5).await, GroupOutcome::Committed, "it may go back");
 
-    let coordinator = nodes[0].member().coordinator_of(&group()).expect("a cluster");
+    let coordinator = nodes[0].cluster_node().coordinator_of(&group()).expect("a cluster");
     let leads = |node: &TestNode| {
-        let replica = node.member().registry().replica(coordinator);
+        let replica = node.cluster_node().registry().replica(coordinator);
         replica.is_some_and(|replica| replica.raft().summary().role == Role::Leader)
     };
     let leader_index = nodes.iter().position(leads).expect("one of them leads");
@@ -174,6 +174,7 @@ async fn below_its_feature_level_nobody_joins_a_classic_group() {
     let nodes = [node];
     form_cluster(&nodes).await;
     let leave = Request::Leave(vec![Leaver { member: None, instance: None }]);
-    let result = nodes[0].member().handle_classic_request(&group(), leave, deadline_in(5)).await;
+    let result =
+        nodes[0].cluster_node().handle_classic_request(&group(), leave, deadline_in(5)).await;
     assert_eq!(result, Err(CoordinatorError::Level { needed: FeatureLevel::KAFKA }));
 }

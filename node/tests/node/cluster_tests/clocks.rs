@@ -42,9 +42,9 @@ async fn retention_works_after_a_clock_that_was_an_hour_ahead_is_corrected() {
     clock.ahead_ms.store(0, Ordering::Relaxed);
     let end = append(&nodes, "t", 0, "by the right one").await + 1;
 
-    let member = nodes[0].member();
-    let found = findings(&member.metadata(), &member.cluster_report().await);
-    assert!(found.iter().any(|finding| finding.trouble == HealthIssueKind::TimeAhead), "{found:?}");
+    let cluster_node = nodes[0].cluster_node();
+    let found = findings(&cluster_node.metadata(), &cluster_node.cluster_report().await);
+    assert!(found.iter().any(|finding| finding.kind == HealthIssueKind::TimeAhead), "{found:?}");
     let partition = wait_for_replica(&nodes[0], "t", 0).await;
     until("both records to go", async || {
         partition.retain().await;

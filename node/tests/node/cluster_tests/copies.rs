@@ -54,7 +54,7 @@ async fn a_copy_of_a_stopped_cluster_starts_elsewhere_with_all_acknowledged_reco
         assert_eq!(read_all(node, "t", 0, 0).await, [&VALUES[..], &["after"]].concat());
         // Each node registers its new address asynchronously.
         until("all three new addresses", async || {
-            let metadata = node.member().metadata();
+            let metadata = node.cluster_node().metadata();
             let registered = metadata.members().map(|(_, node)| node.address.to_string());
             (registered.collect::<BTreeSet<_>>() == addresses.clone().into()).then_some(())
         })

@@ -67,7 +67,7 @@ async fn a_replica_that_cannot_be_trusted_stays_closed_alone_and_is_replaced_wit
     // The replica's data stays untouched until a majority proves that the group can do without it.
     until("a few attempts", async || (third.metrics.opening.failures.get() >= 4).then_some(()))
         .await;
-    let reason = third.member().registry().why_closed(group).expect("it is closed");
+    let reason = third.cluster_node().registry().why_closed(group).expect("it is closed");
     assert!(reason.contains("attempt"), "{reason}");
     assert_eq!(third.metrics.opening.closed.get(), 1);
     assert_eq!((stored(&keys::vote(group)), entries_of(&engines[2], group)), (vote, entries));
@@ -83,7 +83,7 @@ async fn a_replica_that_cannot_be_trusted_stays_closed_alone_and_is_replaced_wit
     append(&nodes, "t", 0, "after").await;
     assert_eq!(read_all(&nodes[2], "t", 0, 0).await, ["value", "after"]);
     until("the old one to be forgotten", async || {
-        let metadata = nodes[2].member().metadata();
+        let metadata = nodes[2].cluster_node().metadata();
         let voters = new.raft().status().voters;
         (metadata.groups()[&group].retiring.is_empty() && voters.contains(&new.replica()))
             .then_some(())
@@ -108,8 +108,8 @@ async fn damaged_metadata_of_one_node_is_restored_from_the_others() {
     nodes.push(third);
 
     wait_for_replica(&nodes[2], "u", 0).await;
-    let replica = nodes[2].member().registry().replica(metadata).expect("it is open");
-    let record = nodes[2].member().metadata().groups()[&metadata].clone();
+    let replica = nodes[2].cluster_node().registry().replica(metadata).expect("it is open");
+    let record = nodes[2].cluster_node().metadata().groups()[&metadata].clone();
     assert!(record.replica(replica.raft().replica()).is_some());
     assert_eq!(nodes[2].metrics.opening.replaced.get(), 1);
     assert_eq!(read_all(&nodes[2], "t", 0, 0).await, ["value"]);
@@ -129,7 +129,7 @@ async fn start_without_table_logs(
 }
 
 fn metadata_of(node: &TestNode) -> Arc<RaftGroup> {
-    let replica = node.member().registry().replica(GroupId::METADATA);
+    let replica = node.cluster_node().registry().replica(GroupId::METADATA);
     replica.expect("it is open").raft().clone()
 }
 
@@ -161,13 +161,13 @@ async fn damaged_metadata_is_restored_from_a_leader_that_it_does_not_list() {
     let known = nodes[0].address.clone();
     nodes.push(start_without_table_logs(4, free_port(), &engines[3], &[&known]).await);
     let fourth = until("the fourth node", async || {
-        nodes[2].node.bootstrap().member().map(|member| member.me())
+        nodes[2].node.bootstrap().cluster_node().map(|cluster_node| cluster_node.me())
     })
     .await;
     until("it to lead the metadata", async || {
         let leads = |node: &&TestNode| metadata_of(node).summary().role == Role::Leader;
         let leading = nodes[..2].iter().find(leads)?;
-        leading.member().move_leader(GroupId::METADATA, fourth, deadline_in(5)).await.ok()
+        leading.cluster_node().move_leader(GroupId::METADATA, fourth, deadline_in(5)).await.ok()
     })
     .await;
     let request = pb::ReadEntryRequest { index: damaged, ..pb::ReadEntryRequest::default() };
@@ -183,7 +183,7 @@ async fn damaged_metadata_is_restored_from_a_leader_that_it_does_not_list() {
 
     create_topic(&nodes[0], "v", 1, TopicConfig::default()).await;
     until("its metadata", async || {
-        let metadata = nodes[3].member().metadata();
+        let metadata = nodes[3].cluster_node().metadata();
         metadata.topics().contains_key(&topic("v")).then_some(())
     })
     .await;
@@ -219,12 +219,12 @@ async fn no_replica_waits_for_one_that_does_not_open() {
     let third = start_on(3, ports[2], simulated_disk(&engines[2]), &[]).await;
 
     // The intact replicas are open at once, long before any repair attempt times out.
-    assert!(third.member().registry().replica(group).is_some());
-    assert!(third.member().registry().replica(GroupId::METADATA).is_some());
+    assert!(third.cluster_node().registry().replica(group).is_some());
+    assert!(third.cluster_node().registry().replica(GroupId::METADATA).is_some());
     until("a second attempt", async || (third.metrics.opening.failures.get() >= 9).then_some(()))
         .await;
     for group in others {
-        assert!(third.member().registry().why_closed(group).is_some());
+        assert!(third.cluster_node().registry().why_closed(group).is_some());
     }
 }
 
@@ -236,17 +236,17 @@ async fn two_replicas_that_can_only_be_repaired_by_each_other_both_open() {
     // Use a coordinator group, because it replays its whole log when it opens.
     let coordinator = GroupId::COORDINATOR_FIRST;
     let group = (0..).map(|number| format!("g{number}").parse().expect("a name"));
-    let member = nodes[0].member();
+    let cluster_node = nodes[0].cluster_node();
     let group: GroupName = group
         .into_iter()
-        .find(|group| member.coordinator_of(group) == Some(coordinator))
+        .find(|group| cluster_node.coordinator_of(group) == Some(coordinator))
         .expect("some name");
     for offset in 0..6 {
         commit(&nodes, &group, offset).await;
     }
     until("every table", async || {
         let holds = |node: &TestNode| {
-            let replica = node.member().registry().replica(coordinator)?;
+            let replica = node.cluster_node().registry().replica(coordinator)?;
             let committed = replica.groups()?.read().offset(&group, &topic("t"), 0)?.offset;
             (committed == 5).then_some(())
         };
@@ -269,7 +269,7 @@ async fn two_replicas_that_can_only_be_repaired_by_each_other_both_open() {
     let nodes = futures::future::join_all(starting).await;
 
     for node in &nodes {
-        until("it to open", async || node.member().registry().replica(coordinator)).await;
+        until("it to open", async || node.cluster_node().registry().replica(coordinator)).await;
         assert_eq!(node.metrics.opening.replaced.get(), 0);
         assert!(node.metrics.repair.repaired.get() >= 1);
     }
@@ -289,17 +289,19 @@ async fn a_deleted_topic_leaves_nothing_of_a_replica_that_did_not_open() {
     node.stop().await;
     damage(&engine, Space::State, &keys::head(group));
     node = start_on(1, port, disk(), &[]).await;
-    until("the metadata", async || node.member().metadata().topics().get(&topic("t")).cloned())
-        .await;
+    until("the metadata", async || {
+        node.cluster_node().metadata().topics().get(&topic("t")).cloned()
+    })
+    .await;
     assert!(partition_of(&node, "t", 0).is_none(), "it is closed");
 
-    let id = node.member().metadata().topics()[&topic("t")].id;
+    let id = node.cluster_node().metadata().topics()[&topic("t")].id;
     let delete = MetadataCommand::DeleteTopic { name: topic("t"), id };
-    let outcome = node.member().propose(delete, deadline_in(10)).await;
+    let outcome = node.cluster_node().propose(delete, deadline_in(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicDeleted));
 
     until("its end", async || {
-        (!node.member().metadata().groups().contains_key(&group)).then_some(())
+        (!node.cluster_node().metadata().groups().contains_key(&group)).then_some(())
     })
     .await;
     for (space, range) in keys::ranges_of_group(group) {

@@ -11,10 +11,10 @@ async fn a_new_group_elects_a_leader_if_its_first_candidate_dies_after_the_votes
     let root = tempfile::tempdir().expect("a directory");
     let faults = watch::Sender::new(NetworkFaults::default());
     let nodes = cluster_with_faults(root.path(), &faults, 3).await;
-    let dead = nodes[2].member().me();
+    let dead = nodes[2].cluster_node().me();
     faults.send_if_modified(|faults| faults.isolated.insert(nodes[2].address.clone()));
     until("the other two to have a leader of the metadata", async || {
-        nodes[0].member().fresh_metadata(deadline_in(2)).await.ok()
+        nodes[0].cluster_node().fresh_metadata(deadline_in(2)).await.ok()
     })
     .await;
     create_topic(&nodes[0], "t", 3, TopicConfig::default()).await;
@@ -23,15 +23,15 @@ async fn a_new_group_elects_a_leader_if_its_first_candidate_dies_after_the_votes
     for number in 0..3 {
         for node in &nodes[..2] {
             let group = wait_for_replica(node, "t", number).await.group();
-            let member = node.member();
-            let replica = member.registry().local_replica(group).expect("it is open");
+            let cluster_node = node.cluster_node();
+            let replica = cluster_node.registry().local_replica(group).expect("it is open");
             let (candidate, host) = &replica.founders[0];
             if host.uuid != dead.0 {
                 continue;
             }
             let request = pb::VoteRequest {
                 target: Some(pb::Target {
-                    cluster_id: member.cluster_id().into(),
+                    cluster_id: cluster_node.cluster_id().into(),
                     group: group.0,
                     replica: replica.replica.0,
                 }),
@@ -58,13 +58,13 @@ async fn the_survivor_with_the_shorter_log_does_not_keep_the_other_one_from_lead
     let faults = watch::Sender::new(NetworkFaults::default());
     let nodes = cluster_with_faults(root.path(), &faults, 3).await;
     create_topic(&nodes[0], "t", PARTITIONS, TopicConfig::default()).await;
-    let me = nodes[0].member().me();
+    let me = nodes[0].cluster_node().me();
     for number in 0..PARTITIONS {
         append(&nodes, "t", number, "first").await;
         until("the first node to lead", async || {
             let leading = leader(&nodes, "t", number).await;
             let group = partition_of(leading, "t", number)?.group();
-            leading.member().move_leader(group, me, deadline_in(5)).await.ok()
+            leading.cluster_node().move_leader(group, me, deadline_in(5)).await.ok()
         })
         .await;
         // Followers may learn the commit index a moment later.
@@ -115,9 +115,14 @@ async fn a_waiting_fetch_returns_empty_when_its_leader_is_deposed() {
         deadline: deadline_in(10),
     };
     let waiting = tokio::spawn(async move { partition.fetch(query).await });
-    let to = other.member().me();
+    let to = other.cluster_node().me();
     until("another leader", async || {
-        leader(&nodes, "t", 0).await.member().move_leader(group, to, deadline_in(5)).await.ok()
+        leader(&nodes, "t", 0)
+            .await
+            .cluster_node()
+            .move_leader(group, to, deadline_in(5))
+            .await
+            .ok()
     })
     .await;
     let fetched = tokio::time::timeout(Duration::from_secs(30), waiting).await;

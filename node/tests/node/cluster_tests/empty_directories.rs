@@ -64,7 +64,7 @@ async fn adopt_request(cluster: ClusterId, nodes: &[TestNode]) -> pb::AdoptReque
 
 async fn wait_until_not_ready_with(node: &TestNode, expected: &str) -> String {
     until(expected, async || {
-        assert!(node.node.bootstrap().member().is_none(), "it has joined");
+        assert!(node.node.bootstrap().cluster_node().is_none(), "it has joined");
         node.node.bootstrap().not_ready().filter(|reason| reason.contains(expected))
     })
     .await
@@ -76,7 +76,7 @@ async fn a_repeated_init_gives_no_empty_directory_the_vote_of_a_founder() {
     form_cluster(&nodes).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "before").await;
-    let cluster = nodes[2].member().cluster_id();
+    let cluster = nodes[2].cluster_node().cluster_id();
     for (index, host) in hosts[..2].iter().enumerate() {
         stop(nodes.remove(index)).await;
         nodes.insert(index, host.start_empty(&hosts[2], NEVER, None).await);
@@ -101,7 +101,7 @@ async fn a_repeated_init_gives_no_empty_directory_the_vote_of_a_founder() {
         assert!(addresses[..2].iter().all(|address| refused.contains(address)), "{refused}");
     }
     wait_until_not_ready_with(&nodes[0], "until the metadata have a leader").await;
-    assert!(nodes[..2].iter().all(|node| node.node.bootstrap().member().is_none()));
+    assert!(nodes[..2].iter().all(|node| node.node.bootstrap().cluster_node().is_none()));
 
     for (index, host) in hosts[..2].iter().enumerate() {
         stop(nodes.remove(index)).await;
@@ -131,7 +131,7 @@ async fn an_interrupted_init_is_completed_with_the_same_nodes_and_no_others() {
     assert!(matches!(refused, Err(BootstrapError::OtherFounders { .. })), "{refused:?}");
 
     form_cluster(&nodes).await;
-    assert_eq!(nodes[0].member().cluster_id(), cluster);
+    assert_eq!(nodes[0].cluster_node().cluster_id(), cluster);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -148,7 +148,7 @@ async fn init_refuses_six_founders_and_the_sixth_node_joins_the_other_five() {
     assert!(matches!(refused, Err(BootstrapError::TooManyFounders { count: 6 })), "{refused:?}");
 
     form_cluster(&nodes[..5]).await;
-    until("the sixth node to join", async || nodes[5].node.bootstrap().member()).await;
+    until("the sixth node to join", async || nodes[5].node.bootstrap().cluster_node()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,36 +156,39 @@ async fn an_empty_directory_waits_before_it_replaces_and_the_replaced_one_exits(
     let (hosts, mut nodes) = three_hosts().await;
     form_cluster(&nodes).await;
     let third = nodes.pop().expect("three nodes");
-    let old = third.member().me();
+    let old = third.cluster_node().me();
     stop(third).await;
 
     let empty = hosts[2].start_empty(&hosts[0], NEVER, None).await;
     wait_until_not_ready_with(&empty, "replace-after-ms").await;
     until("health to see it", async || {
-        let occupant = nodes[0].member().cluster_report().await.occupants.remove(&old);
+        let occupant = nodes[0].cluster_node().cluster_report().await.occupants.remove(&old);
         (occupant == Some(node_core::cluster_report::Occupant::EmptyNode)).then_some(())
     })
     .await;
     stop(empty).await;
     let back = hosts[2].start().await;
     until("it to serve", async || back.node.bootstrap().not_ready().is_none().then_some(())).await;
-    assert!(back.member().metadata().nodes()[&old].is_member());
+    assert!(back.cluster_node().metadata().nodes()[&old].is_member());
     stop(back).await;
 
     let new = hosts[2].start_empty(&hosts[0], Duration::ZERO, None).await;
     until("every node to drop the old record", async || {
-        nodes.iter().all(|node| !node.member().metadata().nodes().contains_key(&old)).then_some(())
+        nodes
+            .iter()
+            .all(|node| !node.cluster_node().metadata().nodes().contains_key(&old))
+            .then_some(())
     })
     .await;
     let replica =
-        new.member().registry().local_replica(GroupId::METADATA).map(|entry| entry.replica);
-    let new_uuid = new.member().me();
+        new.cluster_node().registry().local_replica(GroupId::METADATA).map(|entry| entry.replica);
+    let new_uuid = new.cluster_node().me();
     stop(new).await;
     let replaced = hosts[2].start().await;
     let ended = tokio::time::timeout(Duration::from_secs(30), replaced.node.failed()).await;
     assert!(ended.expect("it ends by itself").contains("this data directory was replaced"));
     // Metadata from before the new node joined must not declare that node replaced.
-    assert!(!replaced.member().metadata().was_replaced(new_uuid, replica));
+    assert!(!replaced.cluster_node().metadata().was_replaced(new_uuid, replica));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -194,7 +197,7 @@ async fn the_only_replica_of_a_partition_is_replaced_only_on_request() {
     form_cluster(&nodes).await;
     create_unreplicated_topic(&nodes[0], "single", 3, TopicConfig::default()).await;
     let third = nodes.pop().expect("three nodes");
-    let old = third.member().me();
+    let old = third.cluster_node().me();
     stop(third).await;
 
     let empty = hosts[2].start_empty(&hosts[0], Duration::ZERO, None).await;
@@ -203,7 +206,8 @@ async fn the_only_replica_of_a_partition_is_replaced_only_on_request() {
     stop(empty).await;
 
     let forced = hosts[2].start_empty(&hosts[0], NEVER, Some(old)).await;
-    let new = until("it to join", async || Some(forced.node.bootstrap().member()?.me())).await;
-    let metadata = nodes[0].member().metadata();
+    let new =
+        until("it to join", async || Some(forced.node.bootstrap().cluster_node()?.me())).await;
+    let metadata = nodes[0].cluster_node().metadata();
     assert_eq!(metadata.node_by_label(NodeLabel(3)).map(|(holder, _)| holder), Some(new));
 }

@@ -85,7 +85,7 @@ async fn an_index_is_rebuilt_when_pages_are_lost_and_shrinks_with_retention() {
 
     let changes = parse_changes([("retention.bytes", "1")]).unwrap();
     let alter = MetadataCommand::AlterTopic { name: topic("t"), changes };
-    nodes[0].member().propose(alter, deadline_in(10)).await.unwrap();
+    nodes[0].cluster_node().propose(alter, deadline_in(10)).await.unwrap();
     until("a trimmed index", async || (pages().len() <= 3).then_some(())).await;
     all_are_found().await;
 }

@@ -217,7 +217,7 @@ async fn a_group_goes_on_when_its_coordinator_moves() {
     assert_eq!(a.commit(&nodes, partition, 5).await, Ok(()));
 
     let coordinator = describe(&nodes).await.leader_node;
-    let leader_index = nodes.iter().position(|node| node.member().label().0 == coordinator);
+    let leader_index = nodes.iter().position(|node| node.cluster_node().label().0 == coordinator);
     let stopped = nodes.remove(leader_index.expect("one of them leads"));
     stopped.stop().await;
 
@@ -242,7 +242,7 @@ async fn a_long_polling_heartbeat_returns_on_a_change_and_writes_no_entry() {
     let entries = || {
         let replica = |node: &TestNode| {
             let group = node_core::ids::GroupId(coordinator);
-            node.member().registry().replica(group)?.raft().summary().last_index
+            node.cluster_node().registry().replica(group)?.raft().summary().last_index
         };
         nodes.iter().filter_map(replica).max()
     };

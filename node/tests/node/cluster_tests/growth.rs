@@ -23,12 +23,12 @@ async fn new_partitions_have_leaders_at_once_and_a_group_that_was_away_begins_at
     create_topic(&nodes[0], "t", 2, TopicConfig::default()).await;
     let group: GroupName = "billing".parse().expect("a name");
     commit(&nodes, &group, 0).await;
-    let coordinator = nodes[0].member().coordinator_of(&group).expect("a coordinator");
+    let coordinator = nodes[0].cluster_node().coordinator_of(&group).expect("a coordinator");
     let wait_for_tables =
         async |nodes: &[TestNode], what: &str, condition: fn(&GroupTable) -> bool| {
             until(what, async || {
                 let holds = |node: &TestNode| {
-                    let replica = node.member().registry().replica(coordinator)?;
+                    let replica = node.cluster_node().registry().replica(coordinator)?;
                     Some(condition(&replica.groups()?.read()))
                 };
                 nodes.iter().all(|node| holds(node) == Some(true)).then_some(())
@@ -59,7 +59,7 @@ async fn new_partitions_have_leaders_at_once_and_a_group_that_was_away_begins_at
     // After a restart the node has all partitions, whether or not its metadata starts from a
     // snapshot.
     let stopped = nodes.remove(0);
-    let label = stopped.member().label().0;
+    let label = stopped.cluster_node().label().0;
     let port = stopped.port();
     stopped.stop().await;
     nodes.push(start(label, port, &root.path().join(label.to_string()), &[]).await);
@@ -110,7 +110,7 @@ async fn deleted_records_are_gone_on_every_replica_and_their_space_with_the_next
 
     // A restart does not bring the deleted records back.
     let stopped = nodes.remove(0);
-    let label = stopped.member().label().0;
+    let label = stopped.cluster_node().label().0;
     let port = stopped.port();
     stopped.stop().await;
     nodes.push(start(label, port, &root.path().join(label.to_string()), &[]).await);

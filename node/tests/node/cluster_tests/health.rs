@@ -11,8 +11,8 @@ use super::*;
 use crate::kit::network::{NetworkFaults, cluster_with_faults};
 
 async fn findings_of(node: &TestNode) -> Vec<Finding> {
-    let cluster_report = node.member().cluster_report().await;
-    findings(&node.member().metadata(), &cluster_report)
+    let cluster_report = node.cluster_node().cluster_report().await;
+    findings(&node.cluster_node().metadata(), &cluster_report)
 }
 
 async fn is_healthy(node: &TestNode) -> Option<()> {
@@ -21,7 +21,7 @@ async fn is_healthy(node: &TestNode) -> Option<()> {
 }
 
 fn has_finding(found: &[Finding], kind: HealthIssueKind, node: u64) -> bool {
-    found.iter().any(|finding| finding.trouble == kind && finding.node == Some(NodeLabel(node)))
+    found.iter().any(|finding| finding.kind == kind && finding.node == Some(NodeLabel(node)))
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -32,10 +32,10 @@ async fn health_reports_a_broken_link_and_a_dead_node_until_they_recover() {
     create_topic(&nodes[0], "t", 2, TopicConfig::default()).await;
     append(&nodes, "t", 0, "value").await;
     until("a healthy cluster", async || is_healthy(&nodes[0]).await).await;
-    let cluster_report = nodes[0].member().cluster_report().await;
+    let cluster_report = nodes[0].cluster_node().cluster_report().await;
     for node in &nodes {
-        let metadata = nodes[0].member().metadata();
-        let status = node_status(&metadata, &cluster_report, node.member().me());
+        let metadata = nodes[0].cluster_node().metadata();
+        let status = node_status(&metadata, &cluster_report, node.cluster_node().me());
         assert!(status.may_stop(), "{status:?}");
     }
 
@@ -51,18 +51,16 @@ async fn health_reports_a_broken_link_and_a_dead_node_until_they_recover() {
         has_finding(&findings_of(&nodes[0]).await, HealthIssueKind::NodeDown, 3).then_some(())
     })
     .await;
-    let cluster_report = nodes[0].member().cluster_report().await;
-    let metadata = nodes[0].member().metadata();
-    assert!(!node_status(&metadata, &cluster_report, nodes[1].member().me()).may_stop());
+    let cluster_report = nodes[0].cluster_node().cluster_report().await;
+    let metadata = nodes[0].cluster_node().metadata();
+    assert!(!node_status(&metadata, &cluster_report, nodes[1].cluster_node().me()).may_stop());
 
     faults.send_if_modified(|faults| faults.isolated.insert(second.clone()));
     until("word of the lost majority", async || {
         let found = findings_of(&nodes[0]).await;
-        found.iter().find(|finding| finding.trouble == HealthIssueKind::MajorityLost).map(
-            |finding| {
-                assert!(finding.what.contains("t/0-1"), "{}", finding.what);
-            },
-        )
+        found.iter().find(|finding| finding.kind == HealthIssueKind::MajorityLost).map(|finding| {
+            assert!(finding.what.contains("t/0-1"), "{}", finding.what);
+        })
     })
     .await;
 
@@ -121,13 +119,17 @@ async fn a_rebalance_adds_replicas_and_spreads_leaders_over_new_nodes() {
         nodes.push(start(label, free_port(), &directory, &[&join]).await);
     }
     let replicated = async || {
-        let member = nodes[0].member();
-        let cluster_report = member.cluster_report().await;
-        let metadata = member.metadata();
+        let cluster_node = nodes[0].cluster_node();
+        let cluster_report = cluster_node.cluster_report().await;
+        let metadata = cluster_node.metadata();
         let serves = |node: NodeUuid| cluster_report.nodes.contains_key(&node);
         let changes = rebalance(&metadata, 3, serves, |group| cluster_report.bytes_of(group));
         for change in changes {
-            drop(member.propose(MetadataCommand::PlaceGroup(change.place), deadline_in(5)).await);
+            drop(
+                cluster_node
+                    .propose(MetadataCommand::PlaceGroup(change.placement), deadline_in(5))
+                    .await,
+            );
         }
         let groups = metadata.groups().iter().filter(|(id, _)| **id != GroupId::METADATA);
         let whole = groups.clone().all(|(id, group)| {
@@ -144,7 +146,7 @@ async fn a_rebalance_adds_replicas_and_spreads_leaders_over_new_nodes() {
     for node in &nodes {
         assert_eq!(read_all(node, "t", 0, 0).await, ["before", "after"]);
     }
-    let metadata = nodes[0].member().metadata();
+    let metadata = nodes[0].cluster_node().metadata();
     assert_eq!(metadata.topics()[&topic("t")].replication_factor, 3);
     let first = metadata.groups().iter().filter(|(id, _)| **id >= GroupId::COORDINATOR_FIRST);
     let preferred: BTreeSet<NodeUuid> =

@@ -37,7 +37,7 @@ async fn append_at(nodes: &[TestNode], key: &str, version: u64, value: &str) -> 
         let ticket = partition.enqueue(event(key, Some(version), value)).await.ok()?;
         match ticket.answer().await {
             Ok(appended) => appended.base_offset.map(Ok),
-            Err(AppendError::VersionConflict { place: 0, version }) => Some(Err(version)),
+            Err(AppendError::VersionConflict { index: 0, version }) => Some(Err(version)),
             Err(_) => None,
         }
     })
@@ -112,7 +112,7 @@ async fn versions_and_records_of_keys_are_the_same_on_every_replica_whatever_it_
     let port = free_port();
     let again = start(3, port, &fresh, &join).await;
     until("the new replica", async || {
-        let partition = again.node.bootstrap().member()?.partition(&topic("t"), 0).ok()?;
+        let partition = again.node.bootstrap().cluster_node()?.partition(&topic("t"), 0).ok()?;
         (partition.view().high_watermark == 601).then_some(())
     })
     .await;
@@ -198,12 +198,12 @@ async fn a_stored_key_in_the_wrong_partition_is_reported_until_the_topic_has_a_p
         };
         groups.push(until("an append", appended).await);
     }
-    let reported = || Vec::from_iter(nodes[0].member().own_report().misplaced_keys);
+    let reported = || Vec::from_iter(nodes[0].cluster_node().own_report().misplaced_keys);
     // Murmur2 puts this key into partition 0.
     until("the report", async || (reported() == groups[1..]).then_some(())).await;
     let changes = node_core::topic_config::parse_changes([("partitioner", "murmur2")]);
     let alter = MetadataCommand::AlterTopic { name: topic("t"), changes: changes.expect("valid") };
-    nodes[0].member().propose(alter, deadline_in(10)).await.expect("it is set");
+    nodes[0].cluster_node().propose(alter, deadline_in(10)).await.expect("it is set");
     until("its end", async || reported().is_empty().then_some(())).await;
 }
 
@@ -226,7 +226,8 @@ async fn a_replica_with_a_stale_partitioner_config_rejects_a_misplaced_key() {
             expect_versions: Vec::new(),
             within: Duration::from_secs(5),
         };
-        let taken = Box::pin(validate_and_enqueue(node.member(), append, Instant::now())).await;
+        let taken =
+            Box::pin(validate_and_enqueue(node.cluster_node(), append, Instant::now())).await;
         let rejection = taken.err().expect("it is refused");
         (!rejection.retriable()).then_some(rejection)
     };

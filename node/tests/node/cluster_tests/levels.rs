@@ -31,19 +31,19 @@ async fn start_release_at(
 
 /// Waits until the node has registered `release` in the metadata.
 async fn wait_until_registered(node: &TestNode, release: &Release) {
-    let member = node.member();
+    let cluster_node = node.cluster_node();
     until("its registration", async || {
-        let metadata = member.metadata();
-        let version = &metadata.nodes().get(&member.me())?.version;
+        let metadata = cluster_node.metadata();
+        let version = &metadata.nodes().get(&cluster_node.me())?.version;
         (version.build() == release.build).then_some(())
     })
     .await;
 }
 
 async fn drain(node: &TestNode) -> MetadataOutcome {
-    let me = node.member().me();
+    let me = node.cluster_node().me();
     let drained = MetadataCommand::SetNodeState { node: me, node_state: NodeState::Drained };
-    node.member().propose(drained, deadline_in(30)).await.expect("an outcome")
+    node.cluster_node().propose(drained, deadline_in(30)).await.expect("an outcome")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -52,9 +52,9 @@ async fn a_level_is_finalized_once_all_support_it_and_older_builds_are_rejected_
     let disk = root.path().join("1");
     let first = start_release(old(), 1, &disk, &[]).await;
     form_cluster(std::slice::from_ref(&first)).await;
-    assert_eq!(first.member().metadata().level(), FeatureLevel(1));
+    assert_eq!(first.cluster_node().metadata().level(), FeatureLevel(1));
     let two = Some(FeatureLevel(2));
-    let refused = node_replica::levels::finalize(&first.member(), two, deadline_in(30)).await;
+    let refused = node_replica::levels::finalize(&first.cluster_node(), two, deadline_in(30)).await;
     assert!(matches!(refused, Err(LevelError::NotSupported { .. })), "{refused:?}");
     // If the command had entered the log, the replica would stop here, and again after the
     // downgrade.
@@ -64,7 +64,11 @@ async fn a_level_is_finalized_once_all_support_it_and_older_builds_are_rejected_
 
     let upgraded = start_release(Release::default(), 1, &disk, &[]).await;
     wait_until_registered(&upgraded, &Release::default()).await;
-    assert_eq!(upgraded.member().metadata().level(), FeatureLevel(1), "only when it is told to");
+    assert_eq!(
+        upgraded.cluster_node().metadata().level(),
+        FeatureLevel(1),
+        "only when it is told to"
+    );
     assert_eq!(drain(&upgraded).await, too_low);
     upgraded.stop().await;
 
@@ -74,7 +78,8 @@ async fn a_level_is_finalized_once_all_support_it_and_older_builds_are_rejected_
 
     let again = start_release(Release::default(), 1, &disk, &[]).await;
     wait_until_registered(&again, &Release::default()).await;
-    let finalized = node_replica::levels::finalize(&again.member(), None, deadline_in(30)).await;
+    let finalized =
+        node_replica::levels::finalize(&again.cluster_node(), None, deadline_in(30)).await;
     let newest = node_core::features::SUPPORTED.max;
     assert_eq!(finalized, Ok(newest));
     assert_eq!(drain(&again).await, MetadataOutcome::NodeStateSet);
@@ -117,7 +122,7 @@ async fn an_older_node_that_was_away_when_a_level_was_finalized_ends_with_the_re
     third.stop().await;
 
     let finalize = MetadataCommand::FinalizeLevel { level: FeatureLevel(2) };
-    let finalized = second.member().propose(finalize, deadline_in(30)).await;
+    let finalized = second.cluster_node().propose(finalize, deadline_in(30)).await;
     assert_eq!(finalized, Ok(MetadataOutcome::LevelFinalized { level: FeatureLevel(2) }));
     let third = start_release_at(port, old(), 3, &disk(3), &[]).await;
     let reason = tokio::time::timeout(Duration::from_secs(30), third.node.failed()).await;
@@ -133,11 +138,11 @@ async fn a_new_cluster_begins_with_the_highest_level_that_all_founders_support()
         start_release(Release::default(), 2, &root.path().join("2"), &[]).await,
     ];
     form_cluster(&nodes).await;
-    assert_eq!(nodes[1].member().metadata().level(), FeatureLevel(1));
+    assert_eq!(nodes[1].cluster_node().metadata().level(), FeatureLevel(1));
 
     let alone = start_release(Release::default(), 1, &root.path().join("3"), &[]).await;
     form_cluster(std::slice::from_ref(&alone)).await;
-    assert_eq!(alone.member().metadata().level(), node_core::features::SUPPORTED.max);
+    assert_eq!(alone.cluster_node().metadata().level(), node_core::features::SUPPORTED.max);
 }
 
 /// The level is set by the first metadata command, a moment after the cluster is formed.
@@ -147,11 +152,11 @@ async fn nothing_is_refused_for_its_level_while_a_cluster_is_being_formed() {
     let alone = start_release(Release::default(), 1, root.path(), &[]).await;
     let address = vec![alone.address.clone()];
     alone.node.bootstrap().init_cluster(address).await.expect("a cluster is formed");
-    let member = alone.member();
+    let cluster_node = alone.cluster_node();
     let drained =
-        MetadataCommand::SetNodeState { node: member.me(), node_state: NodeState::Drained };
+        MetadataCommand::SetNodeState { node: cluster_node.me(), node_state: NodeState::Drained };
     let outcome = until("the bootstrap", async || {
-        let outcome = member.propose(drained.clone(), deadline_in(10)).await.ok();
+        let outcome = cluster_node.propose(drained.clone(), deadline_in(10)).await.ok();
         outcome.filter(|outcome| *outcome != MetadataOutcome::NotBootstrapped)
     })
     .await;
@@ -174,7 +179,7 @@ async fn a_node_that_joined_a_moment_ago_knows_the_level_on_its_disk() {
     let second = start_release(Release::default(), 2, &disk, &[&first.address]).await;
     let joined = until("the second's membership", async || {
         let bootstrap = second.node.bootstrap();
-        bootstrap.member()?;
+        bootstrap.cluster_node()?;
         Some(bootstrap.hello().await.level)
     });
     assert_eq!(joined.await, newest);

@@ -20,7 +20,7 @@ struct Load {
 impl Load {
     fn start(nodes: &[TestNode], partitions: u32) -> Self {
         let stop = CancellationToken::new();
-        let members: Vec<_> = nodes.iter().map(TestNode::member).collect();
+        let members: Vec<_> = nodes.iter().map(TestNode::cluster_node).collect();
         let append = |number| tokio::spawn(append_on(members.clone(), number, stop.clone()));
         let tasks = (0..partitions).map(append).collect();
         Self { stop, tasks }
@@ -34,7 +34,11 @@ impl Load {
     }
 }
 
-async fn append_on(members: Vec<Arc<Member>>, number: u32, stop: CancellationToken) -> Vec<String> {
+async fn append_on(
+    members: Vec<Arc<ClusterNode>>,
+    number: u32,
+    stop: CancellationToken,
+) -> Vec<String> {
     let mut acked = Vec::new();
     while !stop.is_cancelled() {
         let value = format!("{number}: {}", acked.len());
@@ -48,8 +52,9 @@ async fn append_on(members: Vec<Arc<Member>>, number: u32, stop: CancellationTok
     acked
 }
 
-async fn append_once(members: &[Arc<Member>], number: u32, value: &str) -> Option<()> {
-    let partitions = members.iter().filter_map(|member| member.partition(&topic("t"), number).ok());
+async fn append_once(members: &[Arc<ClusterNode>], number: u32, value: &str) -> Option<()> {
+    let partitions =
+        members.iter().filter_map(|cluster_node| cluster_node.partition(&topic("t"), number).ok());
     for partition in partitions {
         let new = NewAppend::plain(batch(value), deadline_in(5));
         let Ok(ticket) = partition.enqueue(new).await else { continue };
@@ -66,18 +71,18 @@ async fn set_node_state(
     node_state: NodeState,
 ) -> MetadataOutcome {
     let command = MetadataCommand::SetNodeState { node: target, node_state };
-    node.member().propose(command, deadline_in(30)).await.expect("an outcome")
+    node.cluster_node().propose(command, deadline_in(30)).await.expect("an outcome")
 }
 
 /// Asserts that all acknowledged values are present and in order, and that the replicas agree.
 async fn assert_nothing_lost(nodes: &[TestNode], acked: &[Vec<String>]) {
     for (number, acked) in (0..).zip(acked) {
-        let metadata = nodes[0].member().metadata();
+        let metadata = nodes[0].cluster_node().metadata();
         let group = metadata.partition_group(&topic("t"), number).expect("a partition");
         let holders: BTreeSet<NodeUuid> =
             metadata.groups()[&group].replicas.iter().map(|replica| replica.node).collect();
         let mut seen = BTreeSet::new();
-        for node in nodes.iter().filter(|node| holders.contains(&node.member().me())) {
+        for node in nodes.iter().filter(|node| holders.contains(&node.cluster_node().me())) {
             let read = until("the replica to answer", async || {
                 partition_of(node, "t", number)?;
                 Some(read_all(node, "t", number, 0).await)
@@ -106,15 +111,15 @@ async fn wait_for_appends(node: &TestNode, number: u32) {
 
 async fn wait_for_moves(node: &TestNode) {
     until("every group to settle", async || {
-        let metadata = node.member().metadata();
+        let metadata = node.cluster_node().metadata();
         metadata.groups().values().all(|group| group.retiring.is_empty()).then_some(())
     })
     .await;
 }
 
 fn leads_anything(node: &TestNode) -> bool {
-    let member = node.member();
-    let replicas = member.registry().all();
+    let cluster_node = node.cluster_node();
+    let replicas = cluster_node.registry().all();
     replicas.iter().any(|replica| replica.raft().summary().role == Role::Leader)
 }
 
@@ -126,7 +131,7 @@ async fn adding_and_removing_a_node_under_appends_loses_nothing() {
     let join = nodes[0].address.clone();
     let fourth = start(4, free_port(), &root.path().join("4"), &[&join]).await;
     until("the fourth node", async || {
-        fourth.node.bootstrap().member()?.metadata().cluster_id().map(drop)
+        fourth.node.bootstrap().cluster_node()?.metadata().cluster_id().map(drop)
     })
     .await;
     nodes.push(fourth);
@@ -134,13 +139,13 @@ async fn adding_and_removing_a_node_under_appends_loses_nothing() {
     wait_for_appends(&nodes[1], 0).await;
 
     let leaving = nodes.remove(0);
-    let me = leaving.member().me();
+    let me = leaving.cluster_node().me();
     assert_eq!(
         set_node_state(&nodes[0], me, NodeState::Removing).await,
         MetadataOutcome::NodeStateSet
     );
     until("the removal", async || {
-        nodes[0].member().metadata().removed_nodes().contains(&me).then_some(())
+        nodes[0].cluster_node().metadata().removed_nodes().contains(&me).then_some(())
     })
     .await;
     let ended = tokio::time::timeout(Duration::from_secs(30), leaving.node.failed()).await;
@@ -150,7 +155,7 @@ async fn adding_and_removing_a_node_under_appends_loses_nothing() {
     let acked = load.stop().await;
     wait_for_moves(&nodes[0]).await;
     assert_nothing_lost(&nodes, &acked).await;
-    assert!(!nodes[0].member().metadata().nodes().contains_key(&me));
+    assert!(!nodes[0].cluster_node().metadata().nodes().contains_key(&me));
 
     // The removed node's data directory can never rejoin.
     let port = leaving.port();
@@ -167,7 +172,7 @@ async fn a_drained_node_leads_nothing_and_no_append_fails() {
     create_topic(&nodes[0], "t", 6, TopicConfig::default()).await;
     let load = Load::start(&nodes, 6);
     wait_for_appends(&nodes[1], 0).await;
-    let me = nodes[0].member().me();
+    let me = nodes[0].cluster_node().me();
 
     assert_eq!(
         set_node_state(&nodes[1], me, NodeState::Drained).await,
@@ -190,7 +195,7 @@ async fn a_drained_node_leads_nothing_and_no_append_fails() {
     let group = wait_for_replica(&nodes[1], "t", 0).await.group();
     until("the node to lead again", async || {
         let leading = leader(&nodes, "t", 0).await;
-        leading.member().move_leader(group, me, deadline_in(5)).await.ok()
+        leading.cluster_node().move_leader(group, me, deadline_in(5)).await.ok()
     })
     .await;
     let acked = load.stop().await;
@@ -207,19 +212,19 @@ async fn a_removal_goes_on_when_the_leader_of_the_metadata_dies_in_the_middle() 
         append(&nodes, "t", number, "before").await;
     }
     let leads = until("the metadata's leader", async || {
-        let (leader_addr, _) = nodes[0].member().leader_of(GroupId::METADATA)?;
-        nodes.iter().position(|node| node.member().me() == leader_addr.node)
+        let (leader_addr, _) = nodes[0].cluster_node().leader_of(GroupId::METADATA)?;
+        nodes.iter().position(|node| node.cluster_node().me() == leader_addr.node)
     })
     .await;
     let leaving = (leads + 1) % 4;
-    let me = nodes[leaving].member().me();
+    let me = nodes[leaving].cluster_node().me();
     let staying = &nodes[(leads + 2) % 4];
     assert_eq!(
         set_node_state(staying, me, NodeState::Removing).await,
         MetadataOutcome::NodeStateSet
     );
     until("a move", async || {
-        let metadata = staying.member().metadata();
+        let metadata = staying.cluster_node().metadata();
         let begun = metadata.moves_under_way() > 0 || metadata.removed_nodes().contains(&me);
         begun.then_some(())
     })
@@ -227,17 +232,18 @@ async fn a_removal_goes_on_when_the_leader_of_the_metadata_dies_in_the_middle() 
     let dead = nodes[leads].address.clone();
     faults.send_if_modified(|faults| faults.isolated.insert(dead.clone()));
     until("another leader of the metadata", async || {
-        let (leader_addr, _) = staying.member().leader_of(GroupId::METADATA)?;
-        (leader_addr.node != nodes[leads].member().me()).then_some(())
+        let (leader_addr, _) = staying.cluster_node().leader_of(GroupId::METADATA)?;
+        (leader_addr.node != nodes[leads].cluster_node().me()).then_some(())
     })
     .await;
     faults.send_if_modified(|faults| faults.isolated.remove(&dead));
 
     until("the removal", async || {
-        staying.member().metadata().removed_nodes().contains(&me).then_some(())
+        staying.cluster_node().metadata().removed_nodes().contains(&me).then_some(())
     })
     .await;
-    let others: Vec<TestNode> = nodes.into_iter().filter(|node| node.member().me() != me).collect();
+    let others: Vec<TestNode> =
+        nodes.into_iter().filter(|node| node.cluster_node().me() != me).collect();
     wait_for_moves(&others[0]).await;
     assert_nothing_lost(&others, &vec![vec!["before".to_owned()]; 4]).await;
 }
@@ -249,20 +255,21 @@ async fn a_cancelled_removal_reverts_the_moves_in_progress() {
     let nodes = cluster_with_faults(root.path(), &faults, 4).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "before").await;
-    let metadata = nodes[0].member().metadata();
+    let metadata = nodes[0].cluster_node().metadata();
     let group = metadata.partition_group(&topic("t"), 0).expect("a partition");
     let before = metadata.groups()[&group].replicas.clone();
     let has_replica =
-        |node: &TestNode| before.iter().any(|replica| replica.node == node.member().me());
+        |node: &TestNode| before.iter().any(|replica| replica.node == node.cluster_node().me());
     let to = nodes.iter().position(|node| !has_replica(node)).expect("one of four has none");
     // Isolate the target node, so that the move can't complete.
     faults.send_if_modified(|faults| faults.isolated.insert(nodes[to].address.clone()));
-    let leaving = nodes.iter().position(|node| node.member().me() == before[0].node).expect("one");
+    let leaving =
+        nodes.iter().position(|node| node.cluster_node().me() == before[0].node).expect("one");
     let proposer = nodes.iter().find(|node| has_replica(node)).expect("one of them");
     let me = before[0].node;
     let expected: Vec<NodeUuid> = before.iter().map(|replica| replica.node).collect();
     let mut wanted = expected.clone();
-    wanted[0] = nodes[to].member().me();
+    wanted[0] = nodes[to].cluster_node().me();
     assert_eq!(
         set_node_state(proposer, me, NodeState::Removing).await,
         MetadataOutcome::NodeStateSet
@@ -275,10 +282,12 @@ async fn a_cancelled_removal_reverts_the_moves_in_progress() {
         nodes: wanted,
         removal_of: None,
     });
-    let placed = proposer.member().propose(command, deadline_in(30)).await;
+    let placed = proposer.cluster_node().propose(command, deadline_in(30)).await;
     assert!(matches!(placed, Ok(MetadataOutcome::Placed | MetadataOutcome::NotPlaced { .. })));
-    until("the move", async || (proposer.member().metadata().moves_under_way() > 0).then_some(()))
-        .await;
+    until("the move", async || {
+        (proposer.cluster_node().metadata().moves_under_way() > 0).then_some(())
+    })
+    .await;
     append(&nodes, "t", 0, "meanwhile").await;
 
     assert_eq!(
@@ -287,7 +296,7 @@ async fn a_cancelled_removal_reverts_the_moves_in_progress() {
     );
     faults.send_if_modified(|faults| faults.isolated.remove(&nodes[to].address));
     wait_for_moves(proposer).await;
-    let after = proposer.member().metadata().groups()[&group].replicas.clone();
+    let after = proposer.cluster_node().metadata().groups()[&group].replicas.clone();
     let ids = |replicas: &[node_core::metadata::Replica]| {
         replicas.iter().map(|replica| (replica.id, replica.node)).collect::<BTreeSet<_>>()
     };
@@ -306,19 +315,19 @@ async fn a_dead_node_is_removed_though_it_can_not_drop_what_was_deleted() {
     let dead = &nodes[3];
     let staying = &nodes[0];
     faults.send_if_modified(|faults| faults.isolated.insert(dead.address.clone()));
-    let id = staying.member().metadata().topics()[&topic("t")].id;
+    let id = staying.cluster_node().metadata().topics()[&topic("t")].id;
     let delete = MetadataCommand::DeleteTopic { name: topic("t"), id };
-    let deleted = staying.member().propose(delete, deadline_in(30)).await;
+    let deleted = staying.cluster_node().propose(delete, deadline_in(30)).await;
     assert_eq!(deleted, Ok(MetadataOutcome::TopicDeleted));
 
-    let me = dead.member().me();
+    let me = dead.cluster_node().me();
     assert_eq!(
         set_node_state(staying, me, NodeState::Removing).await,
         MetadataOutcome::NodeStateSet
     );
 
     until("the removal", async || {
-        staying.member().metadata().removed_nodes().contains(&me).then_some(())
+        staying.cluster_node().metadata().removed_nodes().contains(&me).then_some(())
     })
     .await;
 }
@@ -330,14 +339,14 @@ pub(super) async fn keep_metadata_from(
     nodes: &[TestNode],
     faults: &watch::Sender<NetworkFaults>,
 ) {
-    let second = nodes[1].member().me();
+    let second = nodes[1].cluster_node().me();
     until("the second to lead the metadata", async || {
         for node in nodes {
-            let leads = node.member().leader_of(GroupId::METADATA)?.0.node;
+            let leads = node.cluster_node().leader_of(GroupId::METADATA)?.0.node;
             if leads == second {
                 return Some(());
             }
-            drop(node.member().move_leader(GroupId::METADATA, second, deadline_in(1)).await);
+            drop(node.cluster_node().move_leader(GroupId::METADATA, second, deadline_in(1)).await);
         }
         None
     })
@@ -355,7 +364,7 @@ async fn a_node_that_is_removed_before_it_has_any_metadata_ends_too() {
     let port = free_port();
     keep_metadata_from(&format!("127.0.0.1:{port}"), &nodes, &faults).await;
     let fourth = start(4, port, &root.path().join("4"), &[&nodes[0].address]).await;
-    let me = until("it to join", async || Some(fourth.node.bootstrap().member()?.me())).await;
+    let me = until("it to join", async || Some(fourth.node.bootstrap().cluster_node()?.me())).await;
 
     assert_eq!(
         set_node_state(&nodes[0], me, NodeState::Removing).await,
@@ -363,7 +372,7 @@ async fn a_node_that_is_removed_before_it_has_any_metadata_ends_too() {
     );
     let ended = tokio::time::timeout(Duration::from_secs(30), fourth.node.failed()).await;
     assert!(ended.expect("it ends by itself").contains("removed from the cluster"));
-    assert!(fourth.member().metadata().cluster_id().is_none());
+    assert!(fourth.cluster_node().metadata().cluster_id().is_none());
 }
 
 /// As above, but the node restarts while none of its `--join` addresses responds.
@@ -376,7 +385,7 @@ async fn a_removed_node_retries_its_join_addresses_until_it_learns_of_the_remova
     keep_metadata_from(&format!("127.0.0.1:{port}"), &nodes, &faults).await;
     let directory = root.path().join("4");
     let fourth = start(4, port, &directory, &[&nodes[0].address]).await;
-    let me = until("it to join", async || Some(fourth.node.bootstrap().member()?.me())).await;
+    let me = until("it to join", async || Some(fourth.node.bootstrap().cluster_node()?.me())).await;
     fourth.stop().await;
     assert_eq!(
         set_node_state(&nodes[0], me, NodeState::Removing).await,
@@ -413,7 +422,7 @@ async fn a_node_that_exits_by_itself_closes_its_store() {
     form_cluster(std::slice::from_ref(&first)).await;
     let directory = root.path().join("2");
     let second = start(2, free_port(), &directory, &[&first.address]).await;
-    let me = until("it to join", async || Some(second.node.bootstrap().member()?.me())).await;
+    let me = until("it to join", async || Some(second.node.bootstrap().cluster_node()?.me())).await;
     assert_eq!(
         set_node_state(&first, me, NodeState::Removing).await,
         MetadataOutcome::NodeStateSet
@@ -422,8 +431,8 @@ async fn a_node_that_exits_by_itself_closes_its_store() {
     assert!(ended.expect("it ends by itself").contains("removed from the cluster"));
 
     second.node.close().await;
-    assert!(first.member().has_left(me));
-    let alone = first.member().me();
+    assert!(first.cluster_node().has_left(me));
+    let alone = first.cluster_node().me();
     assert_eq!(
         set_node_state(&first, alone, NodeState::Active).await,
         MetadataOutcome::NodeStateSet

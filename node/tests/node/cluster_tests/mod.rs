@@ -36,7 +36,7 @@ use node_core::metadata::{MetadataCommand, MetadataOutcome};
 use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
 use node_raft::Role;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_replica::partition::{FetchQuery, Level, NewAppend, Partition};
 use node_runtime::config::NodeConfig;
 use node_runtime::env::{Disk, Env};
@@ -92,8 +92,8 @@ async fn a_new_replica_gets_one_checkpoint_and_then_the_log() {
     let port = free_port();
     let again = start(3, port, &fresh, &join).await;
     let caught_up = |node: &TestNode, end: u64| {
-        node.node.bootstrap().member().is_some_and(|member| {
-            let partition = member.partition(&topic("t"), 0);
+        node.node.bootstrap().cluster_node().is_some_and(|cluster_node| {
+            let partition = cluster_node.partition(&topic("t"), 0);
             partition.is_ok_and(|partition| partition.view().high_watermark >= end)
         })
     };
@@ -133,7 +133,7 @@ async fn a_stopping_node_transfers_its_leaderships_and_loses_nothing_across_a_re
         }
         let stopped = nodes.remove(0);
         let port = stopped.port();
-        let label = stopped.member().label().0;
+        let label = stopped.cluster_node().label().0;
         stopped.stop().await;
         for number in 0..3_u32 {
             append(&nodes, "t", number, "while one is away").await;
@@ -159,7 +159,7 @@ async fn an_idle_group_quiesces_and_wakes_for_an_append() {
     let group = wait_for_replica(&nodes[0], "t", 0).await.group();
     let parked = |node: &TestNode| {
         // The third node may not have opened its replica yet.
-        let replica = node.member().registry().replica(group);
+        let replica = node.cluster_node().registry().replica(group);
         replica.is_some_and(|replica| replica.activity().is_quiesced())
     };
     until("parking", async || nodes.iter().any(parked).then_some(())).await;

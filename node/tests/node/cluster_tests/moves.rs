@@ -23,10 +23,11 @@ async fn the_leader_catches_up_a_node_that_moved() -> bool {
     let mut nodes = three_nodes(root.path()).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "before").await;
-    let leading = leader(&nodes, "t", 0).await.member().me();
-    let index = nodes.iter().position(|node| node.member().me() != leading).expect("a follower");
+    let leading = leader(&nodes, "t", 0).await.cluster_node().me();
+    let index =
+        nodes.iter().position(|node| node.cluster_node().me() != leading).expect("a follower");
     let moved = nodes.remove(index);
-    let label = moved.member().label().0;
+    let label = moved.cluster_node().label().0;
     moved.stop().await;
     let term = wait_for_replica(leader(&nodes, "t", 0).await, "t", 0).await;
     let term = term.raft().summary().term;
@@ -48,8 +49,9 @@ async fn a_change_of_members_without_a_majority_is_given_up() {
     let mut nodes = three_nodes(root.path()).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "value").await;
-    let leading = leader(&nodes, "t", 0).await.member().me();
-    let index = nodes.iter().position(|node| node.member().me() == leading).expect("the leader");
+    let leading = leader(&nodes, "t", 0).await.cluster_node().me();
+    let index =
+        nodes.iter().position(|node| node.cluster_node().me() == leading).expect("the leader");
     let leading = nodes.remove(index);
     let raft = wait_for_replica(&leading, "t", 0).await.raft().clone();
     tokio::join!(nodes[0].node.stop(), nodes[1].node.stop());
@@ -67,13 +69,14 @@ async fn a_malformed_command_for_the_metadata_never_gets_into_its_log() {
     let root = tempfile::tempdir().expect("a directory");
     let nodes = three_nodes(root.path()).await;
     let leading = until("the metadata's leader", async || {
-        let (leader_addr, _) = nodes[0].member().leader_of(node_core::ids::GroupId::METADATA)?;
-        nodes.iter().find(|node| node.member().me() == leader_addr.node)
+        let (leader_addr, _) =
+            nodes[0].cluster_node().leader_of(node_core::ids::GroupId::METADATA)?;
+        nodes.iter().find(|node| node.cluster_node().me() == leader_addr.node)
     })
     .await;
     let link = Peers::new(Env::real(PathBuf::new()).network).link_to(&leading.address);
     let request = pb::ProposeMetadataRequest {
-        cluster_id: Bytes::copy_from_slice(leading.member().cluster_id().0.as_bytes()),
+        cluster_id: Bytes::copy_from_slice(leading.cluster_node().cluster_id().0.as_bytes()),
         command: Bytes::from_static(b"a later version's command"),
     };
 

@@ -54,18 +54,19 @@ async fn every_node_reports_a_live_replica_that_is_far_behind_as_out_of_sync() {
     form_cluster(&nodes).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "first").await;
-    let leading = leader(&nodes, "t", 0).await.member().me();
-    let slow = nodes.iter().position(|node| node.member().me() != leading).expect("a follower");
+    let leading = leader(&nodes, "t", 0).await.cluster_node().me();
+    let slow =
+        nodes.iter().position(|node| node.cluster_node().me() != leading).expect("a follower");
     let partition = wait_for_replica(&nodes[slow], "t", 0).await;
     let group = partition.group();
     let replica = partition.replica();
-    let host = nodes[slow].member().me();
+    let host = nodes[slow].cluster_node().me();
     let all_report = |is_in_sync: bool| {
-        let reports = |member: Arc<Member>| {
-            let liveness = member.liveness();
+        let reports = |cluster_node: Arc<ClusterNode>| {
+            let liveness = cluster_node.liveness();
             liveness.is_alive(host) && liveness.is_in_sync(group, replica, host) == is_in_sync
         };
-        nodes.iter().all(|node| reports(node.member())).then_some(())
+        nodes.iter().all(|node| reports(node.cluster_node())).then_some(())
     };
     until("a replica in sync", async || all_report(true)).await;
 

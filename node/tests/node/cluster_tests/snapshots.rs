@@ -52,9 +52,9 @@ async fn a_snapshot_that_the_log_already_covers_removes_no_entries() {
     let mut nodes = three_nodes(root.path()).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     append(&nodes, "t", 0, "value").await;
-    let leading = leader(&nodes, "t", 0).await.member().me();
+    let leading = leader(&nodes, "t", 0).await.cluster_node().me();
     let follower_index =
-        nodes.iter().position(|node| node.member().me() != leading).expect("a follower");
+        nodes.iter().position(|node| node.cluster_node().me() != leading).expect("a follower");
     let follower = nodes.swap_remove(follower_index);
     let partition = wait_for_replica(&follower, "t", 0).await;
     until("the record", async || (partition.view().high_watermark > 0).then_some(())).await;
@@ -64,7 +64,7 @@ async fn a_snapshot_that_the_log_already_covers_removes_no_entries() {
     // Nothing that the test sends is ever committed.
     let mut members = raft.status().members.into_keys();
     let other = members.find(|member| *member != raft.replica()).expect("three members");
-    let cluster_id = follower.member().cluster_id().0;
+    let cluster_id = follower.cluster_node().cluster_id().0;
     let fake_leader = FakeLeader {
         link: Peers::new(Env::real(PathBuf::new()).network).link_to(&follower.address),
         target: RaftGroup::target(cluster_id, raft.group(), raft.replica()),

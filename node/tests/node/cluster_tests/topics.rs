@@ -17,7 +17,7 @@ async fn delete_topic(node: &TestNode, name: &str) -> Result<(), v1::Error> {
 /// Stops the nodes concurrently, and returns the node id and port of each for a restart.
 async fn stop_all(nodes: Vec<TestNode>) -> Vec<(u64, u16)> {
     futures::future::join_all(nodes.iter().map(|node| node.node.stop())).await;
-    nodes.iter().map(|node| (node.member().label().0, node.port())).collect()
+    nodes.iter().map(|node| (node.cluster_node().label().0, node.port())).collect()
 }
 
 async fn start_all(root: &Path, stopped: Vec<(u64, u16)>) -> Vec<TestNode> {
@@ -29,7 +29,7 @@ async fn start_all(root: &Path, stopped: Vec<(u64, u16)>) -> Vec<TestNode> {
 }
 
 fn holders(node: &TestNode, group: GroupId) -> Vec<NodeUuid> {
-    let metadata = node.member().metadata();
+    let metadata = node.cluster_node().metadata();
     metadata.groups()[&group].replicas.iter().map(|replica| replica.node).collect()
 }
 
@@ -38,9 +38,9 @@ async fn a_recreated_topic_does_not_inherit_committed_offsets() {
     let root = tempfile::tempdir().expect("a directory");
     let nodes = three_nodes(root.path()).await;
     let group: GroupName = "billing".parse().expect("a name");
-    let coordinator = nodes[0].member().coordinator_of(&group).expect("a coordinator");
+    let coordinator = nodes[0].cluster_node().coordinator_of(&group).expect("a coordinator");
     let committed = |node: &TestNode| {
-        let replica = node.member().registry().replica(coordinator)?;
+        let replica = node.cluster_node().registry().replica(coordinator)?;
         let offset = replica
             .groups()?
             .read()
@@ -57,9 +57,9 @@ async fn a_recreated_topic_does_not_inherit_committed_offsets() {
             nodes.iter().all(|node| committed(node) == Some(Some(5))).then_some(())
         })
         .await;
-        let id = nodes[0].member().metadata().topics()[&topic("t")].id;
+        let id = nodes[0].cluster_node().metadata().topics()[&topic("t")].id;
         let delete = MetadataCommand::DeleteTopic { name: topic("t"), id };
-        let outcome = nodes[0].member().propose(delete, deadline_in(10)).await;
+        let outcome = nodes[0].cluster_node().propose(delete, deadline_in(10)).await;
         assert_eq!(outcome, Ok(MetadataOutcome::TopicDeleted), "round {round}");
         create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
         until("the offset to be forgotten", async || {
@@ -74,21 +74,22 @@ async fn stale_metadata_does_not_recreate_a_deleted_replica() {
     let root = tempfile::tempdir().expect("a directory");
     let nodes = three_nodes(root.path()).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
-    let member = nodes[2].member();
+    let cluster_node = nodes[2].cluster_node();
     let before = until("its replica", async || {
         partition_of(&nodes[2], "t", 0)?;
-        Some(member.metadata())
+        Some(cluster_node.metadata())
     })
     .await;
     let group = before.partition_group(&topic("t"), 0).expect("a partition");
     let delete =
         MetadataCommand::DeleteTopic { name: topic("t"), id: before.topics()[&topic("t")].id };
-    let outcome = nodes[0].member().propose(delete, deadline_in(10)).await;
+    let outcome = nodes[0].cluster_node().propose(delete, deadline_in(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicDeleted));
-    until("its end", async || member.registry().local_replica(group).is_none().then_some(())).await;
+    until("its end", async || cluster_node.registry().local_replica(group).is_none().then_some(()))
+        .await;
 
-    assert!(member.open_assigned_replicas(&before, &mut None).await, "the newest can be had");
-    assert_eq!(member.registry().local_replica(group), None);
+    assert!(cluster_node.open_assigned_replicas(&before, &mut None).await, "the newest can be had");
+    assert_eq!(cluster_node.registry().local_replica(group), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -99,9 +100,10 @@ async fn a_deletion_is_not_done_while_nodes_that_missed_it_would_acknowledge_app
     form_cluster(&nodes).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     assert_eq!(append(&nodes, "t", 0, "before").await, 0);
-    let group = nodes[0].member().metadata().partition_group(&topic("t"), 0).expect("a partition");
+    let group =
+        nodes[0].cluster_node().metadata().partition_group(&topic("t"), 0).expect("a partition");
     let two = holders(&nodes[0], group)[..2].to_vec();
-    let missed = nodes.extract_if(.., |node| two.contains(&node.member().me())).collect();
+    let missed = nodes.extract_if(.., |node| two.contains(&node.cluster_node().me())).collect();
     let missed = stop_all(missed).await;
 
     let first = delete_topic(&nodes[0], "t").await;

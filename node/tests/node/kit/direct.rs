@@ -1,4 +1,4 @@
-//! Drives nodes through their Rust interfaces (`Member`, `Partition`), without a protocol.
+//! Drives nodes through their Rust interfaces (`ClusterNode`, `Partition`), without a protocol.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use node_core::metadata::{CreateTopic, MetadataCommand, MetadataOutcome};
 use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
 use node_raft::Role;
-use node_replica::member::Member;
+use node_replica::cluster_node::ClusterNode;
 use node_replica::partition::{FetchQuery, Level, NewAppend, Partition};
 use node_runtime::config::NodeConfig;
 use node_runtime::env::{Disk, Env, random_uuid};
@@ -24,8 +24,8 @@ use super::{
 };
 
 impl TestNode {
-    pub(crate) fn member(&self) -> Arc<Member> {
-        self.node.bootstrap().member().expect("the node belongs to a cluster")
+    pub(crate) fn cluster_node(&self) -> Arc<ClusterNode> {
+        self.node.bootstrap().cluster_node().expect("the node belongs to a cluster")
     }
 }
 
@@ -70,7 +70,7 @@ pub(crate) async fn form_cluster(nodes: &[TestNode]) {
     nodes[0].node.bootstrap().init_cluster(addresses).await.expect("a cluster is formed");
     for node in nodes {
         until("the metadata", async || {
-            node.member().metadata().cluster_id().is_some().then_some(())
+            node.cluster_node().metadata().cluster_id().is_some().then_some(())
         })
         .await;
     }
@@ -86,7 +86,7 @@ pub(crate) async fn create_topic(
     let create = new_topic(name, partitions, 3, config);
     let outcome = until("the name to be free", async || {
         let create = MetadataCommand::CreateTopic(create.clone());
-        let outcome = node.member().propose(create, deadline_in(10)).await;
+        let outcome = node.cluster_node().propose(create, deadline_in(10)).await;
         (outcome != Ok(MetadataOutcome::TopicNotGone)).then_some(outcome)
     })
     .await;
@@ -101,7 +101,7 @@ pub(crate) async fn create_unreplicated_topic(
     config: TopicConfig,
 ) {
     let create = MetadataCommand::CreateTopic(new_topic(name, partitions, 1, config));
-    let outcome = node.member().propose(create, deadline_in(10)).await;
+    let outcome = node.cluster_node().propose(create, deadline_in(10)).await;
     assert_eq!(outcome, Ok(MetadataOutcome::TopicCreated));
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn batch(value: &str) -> Bytes {
 
 /// The node's replica of a partition, if it is open.
 pub(crate) fn partition_of(node: &TestNode, name: &str, number: u32) -> Option<Arc<Partition>> {
-    node.member().partition(&topic(name), number).ok()
+    node.cluster_node().partition(&topic(name), number).ok()
 }
 
 /// Waits for the node's replica to open. A majority is enough to elect and commit, so the last node
@@ -225,7 +225,7 @@ pub(crate) async fn commit(nodes: &[TestNode], group: &GroupName, offset: u64) {
                 reset: false,
                 time,
             };
-            let outcome = node.member().commit_offsets(commit, deadline_in(5)).await;
+            let outcome = node.cluster_node().commit_offsets(commit, deadline_in(5)).await;
             if matches!(outcome, Ok(GroupOutcome::Committed)) {
                 return Some(());
             }

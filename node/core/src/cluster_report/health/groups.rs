@@ -181,7 +181,7 @@ impl Checker<'_> {
             return;
         }
         found.push(Finding {
-            trouble: HealthIssueKind::MajorityLost,
+            kind: HealthIssueKind::MajorityLost,
             severity: Severity::Critical,
             node: None,
             what: format!(
@@ -204,7 +204,7 @@ impl Checker<'_> {
         let silent: Vec<String> = silent.iter().map(ToString::to_string).collect();
         let all = groups.values().filter(|group| !group.is_deleted()).count();
         found.push(Finding {
-            trouble: HealthIssueKind::MajorityLost,
+            kind: HealthIssueKind::MajorityLost,
             severity: Severity::Critical,
             node: None,
             what: format!(
@@ -223,7 +223,7 @@ impl Checker<'_> {
     fn report_groups(&self, found: &mut Vec<Finding>, leaderless: &[GroupId], lacking: &[GroupId]) {
         if !leaderless.is_empty() {
             found.push(Finding {
-                trouble: HealthIssueKind::Leaderless,
+                kind: HealthIssueKind::Leaderless,
                 severity: Severity::Critical,
                 node: None,
                 what: format!(
@@ -237,7 +237,7 @@ impl Checker<'_> {
         }
         if !lacking.is_empty() {
             found.push(Finding {
-                trouble: HealthIssueKind::UnderReplicated,
+                kind: HealthIssueKind::UnderReplicated,
                 severity: Severity::Warning,
                 node: None,
                 what: format!(
@@ -256,7 +256,7 @@ impl Checker<'_> {
         for (node, (groups, entries)) in seen.behind {
             let label = self.label(node);
             found.push(Finding {
-                trouble: HealthIssueKind::Behind,
+                kind: HealthIssueKind::Behind,
                 severity: Severity::Warning,
                 node: Some(label),
                 what: format!(
@@ -272,7 +272,7 @@ impl Checker<'_> {
         for (node, groups) in seen.stopped {
             let label = self.label(node);
             found.push(Finding {
-                trouble: HealthIssueKind::ReplicaStopped,
+                kind: HealthIssueKind::ReplicaStopped,
                 severity: Severity::Warning,
                 node: Some(label),
                 what: format!(
@@ -312,7 +312,7 @@ impl Checker<'_> {
             return;
         }
         found.push(Finding {
-            trouble: HealthIssueKind::LeadersUneven,
+            kind: HealthIssueKind::LeadersUneven,
             severity: Severity::Advice,
             node: Some(self.label(*most)),
             what: format!(

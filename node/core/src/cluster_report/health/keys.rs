@@ -16,7 +16,7 @@ impl Checker<'_> {
                 continue;
             }
             found.push(Finding {
-                trouble: HealthIssueKind::MisplacedKeys,
+                kind: HealthIssueKind::MisplacedKeys,
                 severity: Severity::Warning,
                 node: None,
                 what: format!(

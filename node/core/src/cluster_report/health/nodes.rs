@@ -24,7 +24,7 @@ impl Checker<'_> {
                 Some(Occupant::OtherNode) => "is not at its address, where another node answers",
             };
             found.push(Finding {
-                trouble: HealthIssueKind::NodeDown,
+                kind: HealthIssueKind::NodeDown,
                 severity: Severity::Warning,
                 node: Some(label),
                 what: format!(

@@ -215,7 +215,7 @@ impl Checker<'_> {
                 (Severity::Warning, "nearly full")
             };
             found.push(Finding {
-                trouble: match table {
+                kind: match table {
                     Table::Producers | Table::EventIds => HealthIssueKind::TableEvicts,
                     _ => HealthIssueKind::TableFull,
                 },
@@ -266,7 +266,7 @@ mod tests {
             let found = findings(&cluster_of(nodes), &ClusterReport::default());
             found
                 .into_iter()
-                .find(|finding| finding.trouble == HealthIssueKind::TableFull)
+                .find(|finding| finding.kind == HealthIssueKind::TableFull)
                 .map(|finding| finding.what)
         };
         assert_eq!(reported(204), None);

@@ -158,7 +158,7 @@ impl Coordinator {
         self.tickets += 1;
         let ticket = Ticket(self.tickets);
         let effects =
-            self.join_rounds.handle_request(&self.table, &group(), (ticket, request), self.now_ms);
+            self.join_rounds.handle_request(&self.table, &group(), ticket, request, self.now_ms);
         self.take(effects);
         ticket
     }

@@ -376,8 +376,8 @@ fn commands_of_a_nodes_life_have_their_golden_bytes() {
     check_metadata_command("set-standing", &MetadataCommand::SetNodeState { node, node_state });
     let expected = vec![node];
     let nodes = vec![NodeUuid(other)];
-    let place = PlaceGroup { group: GroupId(1_000), expected, nodes, removal_of: Some(node) };
-    check_metadata_command("place-group", &MetadataCommand::PlaceGroup(place));
+    let placement = PlaceGroup { group: GroupId(1_000), expected, nodes, removal_of: Some(node) };
+    check_metadata_command("place-group", &MetadataCommand::PlaceGroup(placement));
     check_metadata_command("remove-node", &MetadataCommand::RemoveNode { node });
     let rack = Some(RackName::new("a").unwrap());
     check_metadata_command("set-rack", &MetadataCommand::SetRack { node, rack });

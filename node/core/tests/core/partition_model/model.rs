@@ -65,7 +65,7 @@ impl ModelProducer {
         self.batches.last().map_or(0, |(first, records, _)| first + u64::from(*records))
     }
 
-    fn judge(&self, sequence: u64, records: u32) -> Option<BatchOutcome> {
+    fn rejection(&self, sequence: u64, records: u32) -> Option<BatchOutcome> {
         let end = self.sequence_end();
         let expected = u32::try_from(end % CIRCLE).unwrap();
         let out_of_order = BatchOutcome::OutOfOrder { sequence_expected: expected };
@@ -90,7 +90,7 @@ impl ModelProducer {
 }
 
 impl Model {
-    pub(crate) fn judge(&self, sender: Sender, records: u32) -> Option<BatchOutcome> {
+    pub(crate) fn rejection(&self, sender: Sender, records: u32) -> Option<BatchOutcome> {
         let (id, epoch, sequence) = sender;
         let Some(producer) = self.producers.get(&id) else {
             return (sequence != 0).then_some(BatchOutcome::UnknownProducer);
@@ -103,12 +103,12 @@ impl Model {
             let out_of_order = BatchOutcome::OutOfOrder { sequence_expected: 0 };
             return (sequence != 0).then_some(out_of_order);
         }
-        producer.judge(sequence, records)
+        producer.rejection(sequence, records)
     }
 
     pub(crate) fn apply_batch(&mut self, wanted: &Wanted) -> BatchOutcome {
         if let Some(sender) = wanted.sender
-            && let Some(outcome) = self.judge(sender, wanted.records)
+            && let Some(outcome) = self.rejection(sender, wanted.records)
         {
             return outcome;
         }
@@ -116,10 +116,10 @@ impl Model {
         if wanted.expect_end_offset.is_some_and(|expected| expected != base_offset) {
             return BatchOutcome::Conflict { end_offset: base_offset };
         }
-        for (place, (key, expected)) in (0..).zip(&wanted.versions) {
+        for (index, (key, expected)) in (0..).zip(&wanted.versions) {
             let version = self.version(*key);
             if version != *expected {
-                return BatchOutcome::VersionConflict { place, version };
+                return BatchOutcome::VersionConflict { index, version };
             }
         }
         if self.keyed {

@@ -102,7 +102,8 @@ impl JoinRounds {
         &mut self,
         table: &GroupTable,
         group: &GroupName,
-        (ticket, request): (Ticket, Request),
+        ticket: Ticket,
+        request: Request,
         now_ms: u64,
     ) -> Effects {
         let mut effects = Effects::default();

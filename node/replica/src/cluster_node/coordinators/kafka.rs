@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::patterns::PatternError;
 use super::sessions::{HeartbeatDecision, read, topic_update};
-use super::{CoordinatorError, Member, Replica};
+use super::{ClusterNode, CoordinatorError, Replica};
 use node_runtime::limits;
 
 /// A ConsumerGroupHeartbeat request. `None` in a field means unchanged.
@@ -47,14 +47,14 @@ pub struct LeaderConsumerGroup {
 /// A pattern, and the topics that match it.
 type Matched = (String, Arc<BTreeSet<TopicName>>);
 
-impl Member {
+impl ClusterNode {
     /// The topics that match a Kafka client's pattern.
     pub fn topics_matching(&self, pattern: &str) -> Result<Arc<BTreeSet<TopicName>>, PatternError> {
         self.sessions.patterns.matched(&self.metadata(), pattern)
     }
 
     /// Handles the heartbeat of a KIP-848 consumer on the leader of its coordinator.
-    pub async fn check_kafka_heartbeat(
+    pub async fn handle_kafka_heartbeat(
         &self,
         request: &KafkaHeartbeatRequest,
         deadline: Instant,
@@ -78,7 +78,7 @@ impl Member {
             if let Some(late) = self.fence_if_stale(&replica, table, &heartbeat) {
                 return HeartbeatDecision::Refused(late);
             }
-            HeartbeatDecision::of(table.check_kafka_heartbeat(&heartbeat), || {
+            HeartbeatDecision::of(table.handle_kafka_heartbeat(&heartbeat), || {
                 let topics = topic_update(&self.metadata(), &heartbeat.profile.topics);
                 GroupCommand::KafkaHeartbeat(KafkaHeartbeat { topics, ..heartbeat.clone() })
             })

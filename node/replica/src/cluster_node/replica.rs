@@ -204,8 +204,8 @@ impl Opener {
         let engine = self.groups.engine.clone();
         let open = move || PartitionMachine::open(group, engine, config.checkpoint_list);
         let (machine, shared) = run_blocking(WorkClass::Consensus, open).await?;
-        let raft = open_group(&self.groups, (group, local_replica.replica), log, Box::new(machine))
-            .await?;
+        let raft =
+            open_group(&self.groups, group, local_replica.replica, log, Box::new(machine)).await?;
         let raft = Arc::new(raft);
         let activity = self.liveness.watch_group(raft.clone());
         let partition = Arc::new(Partition::new(PartitionParts {
@@ -250,8 +250,8 @@ impl Opener {
             TableMachine::<GroupTable>::open_with_rules(rules, group, engine, Box::new(published))
         };
         let (machine, shared) = run_blocking(WorkClass::Consensus, open).await?;
-        let id = (group, local_replica.replica);
-        let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
+        let raft = open_group(&self.groups, group, local_replica.replica, log, Box::new(machine));
+        let raft = Arc::new(raft.await?);
         let closed = spawn_snapshotter(&raft, shared.clone());
         let activity = self.liveness.watch_group(raft.clone());
         Ok(Replica {
@@ -285,8 +285,8 @@ impl Opener {
             )
         };
         let (machine, shared) = run_blocking(WorkClass::Consensus, open).await?;
-        let id = (group, local_replica.replica);
-        let raft = Arc::new(open_group(&self.groups, id, log, Box::new(machine)).await?);
+        let raft = open_group(&self.groups, group, local_replica.replica, log, Box::new(machine));
+        let raft = Arc::new(raft.await?);
         let closed = spawn_snapshotter(&raft, shared);
         let activity = self.liveness.watch_group(raft.clone());
         Ok(Replica {

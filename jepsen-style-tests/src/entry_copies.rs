@@ -1,7 +1,7 @@
 //! Decides which stored log entries the nemesis may corrupt while keeping them recoverable.
 //!
-//! Random corruption soon hits every copy of some entry, and a failed run then proves nothing. The
-//! atlas tracks which nodes have an intact copy of each entry. In a group of 2f + 1 replicas at
+//! Random corruption soon hits every copy of some entry, and a failed run then proves nothing. This
+//! module tracks which nodes have an intact copy of each entry. In a group of 2f + 1 replicas at
 //! most f copies of an entry may be corrupted, and only if a majority holds the entry. One intact
 //! copy must remain on a node that is up after the faults end. Within these bounds the cluster must
 //! repair the damage without clients noticing. Beyond them a read must fail rather than skip data.
@@ -17,7 +17,7 @@ pub type EntryId = (GroupId, u64);
 
 /// A snapshot of which nodes hold which log entries.
 #[derive(Debug, Clone, Default)]
-pub struct Atlas {
+pub struct EntryCopies {
     /// For each group, the ids of the nodes with a replica.
     replicas: BTreeMap<GroupId, BTreeSet<u64>>,
     /// For each entry and node, the term of the copy, or `None` if the copy is corrupt.
@@ -26,10 +26,10 @@ pub struct Atlas {
     stay_dead: BTreeSet<u64>,
 }
 
-impl Atlas {
+impl EntryCopies {
     /// Scans the disks, given as (node id, disk).
     pub fn scan<'a>(disks: impl IntoIterator<Item = (u64, &'a MemoryEngine)>) -> Self {
-        let mut atlas = Self::default();
+        let mut entry_copies = Self::default();
         for (node, disk) in disks {
             let corrupted = disk.damaged_keys();
             disk.for_each_row(|space, key, value| match space {
@@ -38,18 +38,18 @@ impl Atlas {
                     let whole = !corrupted.contains(&(space, key.clone()));
                     let stored = entry::decode(group, index, value.clone()).ok();
                     let term = stored.filter(|_| whole).map(|stored| stored.term);
-                    atlas.add_copy(node, (group, index), term);
+                    entry_copies.add_copy(node, (group, index), term);
                 }
                 Space::State => {
                     let parsed = keys::parse_state(key);
                     let replica_key = parsed.filter(|parsed| parsed.kind == keys::KeyKind::Replica);
                     if let Some(group) = replica_key.and_then(|replica_key| replica_key.group) {
-                        atlas.add_replica(node, group);
+                        entry_copies.add_replica(node, group);
                     }
                 }
             });
         }
-        atlas
+        entry_copies
     }
 
     /// Keeps only the replicas in `voters` (node ids by group), because other replicas may be in
@@ -141,20 +141,20 @@ mod tests {
     const GROUP: GroupId = GroupId(1_000);
 
     /// Builds replicas 1 to `replicas`, whose copies of entry 5 have `terms`, starting at node 1.
-    fn atlas(replicas: u64, terms: &[Option<u64>]) -> Atlas {
-        let mut atlas = Atlas::default();
-        (1..=replicas).for_each(|node| atlas.add_replica(node, GROUP));
+    fn entry_copies(replicas: u64, terms: &[Option<u64>]) -> EntryCopies {
+        let mut entry_copies = EntryCopies::default();
+        (1..=replicas).for_each(|node| entry_copies.add_replica(node, GROUP));
         for (node, term) in (1..).zip(terms) {
-            atlas.add_copy(node, (GROUP, 5), *term);
+            entry_copies.add_copy(node, (GROUP, 5), *term);
         }
-        atlas
+        entry_copies
     }
 
-    fn max_corrupted(mut atlas: Atlas, replicas: u64) -> usize {
+    fn max_corrupted(mut entry_copies: EntryCopies, replicas: u64) -> usize {
         let mut corrupted = 0;
         for node in 1..=replicas {
-            if atlas.may_corrupt(node, (GROUP, 5)) {
-                atlas.mark_corrupt(node, (GROUP, 5));
+            if entry_copies.may_corrupt(node, (GROUP, 5)) {
+                entry_copies.mark_corrupt(node, (GROUP, 5));
                 corrupted += 1;
             }
         }
@@ -165,67 +165,76 @@ mod tests {
     fn a_minority_of_an_entrys_copies_may_be_corrupted() {
         for (replicas, tolerated) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
             let terms = vec![Some(2); usize::try_from(replicas).expect("small")];
-            assert_eq!(max_corrupted(atlas(replicas, &terms), replicas), tolerated);
+            assert_eq!(max_corrupted(entry_copies(replicas, &terms), replicas), tolerated);
         }
     }
 
     #[test]
     fn one_intact_copy_always_remains() {
         // Three of five hold the entry: two copies may be corrupted, and the third remains.
-        assert_eq!(max_corrupted(atlas(5, &[Some(2), Some(2), Some(2)]), 5), 2);
-        assert_eq!(max_corrupted(atlas(3, &[Some(2), None, Some(2)]), 3), 0);
+        assert_eq!(max_corrupted(entry_copies(5, &[Some(2), Some(2), Some(2)]), 5), 2);
+        assert_eq!(max_corrupted(entry_copies(3, &[Some(2), None, Some(2)]), 3), 0);
     }
 
     #[test]
     fn the_last_intact_copy_is_not_on_a_node_that_stays_down() {
-        let mut atlas = atlas(3, &[None, Some(2), Some(2)]);
-        atlas.copies.insert((GROUP, 6), BTreeMap::from([(1, Some(2)), (2, Some(2)), (3, Some(2))]));
-        atlas.copies.insert((GROUP, 7), BTreeMap::from([(1, Some(2)), (2, Some(2))]));
-        atlas.set_stay_dead(&BTreeSet::from([2]));
-        assert_eq!(atlas.targets(1), [(GROUP, 6)], "of 7 only node 2 would have a whole one");
-        assert_eq!(atlas.targets(2), [(GROUP, 6), (GROUP, 7)]);
+        let mut entry_copies = entry_copies(3, &[None, Some(2), Some(2)]);
+        entry_copies
+            .copies
+            .insert((GROUP, 6), BTreeMap::from([(1, Some(2)), (2, Some(2)), (3, Some(2))]));
+        entry_copies.copies.insert((GROUP, 7), BTreeMap::from([(1, Some(2)), (2, Some(2))]));
+        entry_copies.set_stay_dead(&BTreeSet::from([2]));
+        assert_eq!(
+            entry_copies.targets(1),
+            [(GROUP, 6)],
+            "of 7 only node 2 would have a whole one"
+        );
+        assert_eq!(entry_copies.targets(2), [(GROUP, 6), (GROUP, 7)]);
     }
 
     #[test]
     fn a_replica_is_lost_when_no_live_node_has_its_corrupt_entry() {
-        let mut atlas = atlas(3, &[None, Some(2)]);
-        let lost = |atlas: &Atlas| [1, 2, 3].map(|node| atlas.is_lost(node, GROUP));
-        assert_eq!(lost(&atlas), [false; 3]);
-        atlas.set_stay_dead(&BTreeSet::from([2]));
-        assert_eq!(lost(&atlas), [true, false, false]);
+        let mut entry_copies = entry_copies(3, &[None, Some(2)]);
+        let lost =
+            |entry_copies: &EntryCopies| [1, 2, 3].map(|node| entry_copies.is_lost(node, GROUP));
+        assert_eq!(lost(&entry_copies), [false; 3]);
+        entry_copies.set_stay_dead(&BTreeSet::from([2]));
+        assert_eq!(lost(&entry_copies), [true, false, false]);
     }
 
     #[test]
     fn a_replica_is_lost_when_the_other_logs_begin_at_its_corrupt_entry() {
-        let mut atlas = atlas(3, &[None, Some(2), Some(2)]);
-        atlas.add_copy(1, (GROUP, 3), Some(2));
-        atlas.add_copy(1, (GROUP, 4), Some(2));
-        assert!(atlas.is_lost(1, GROUP));
-        atlas.add_copy(2, (GROUP, 4), Some(2));
-        assert!(!atlas.is_lost(1, GROUP), "one entry in common is enough");
+        let mut entry_copies = entry_copies(3, &[None, Some(2), Some(2)]);
+        entry_copies.add_copy(1, (GROUP, 3), Some(2));
+        entry_copies.add_copy(1, (GROUP, 4), Some(2));
+        assert!(entry_copies.is_lost(1, GROUP));
+        entry_copies.add_copy(2, (GROUP, 4), Some(2));
+        assert!(!entry_copies.is_lost(1, GROUP), "one entry in common is enough");
     }
 
     #[test]
     fn an_entry_that_no_majority_holds_is_left_alone() {
-        assert_eq!(max_corrupted(atlas(5, &[Some(2), Some(2)]), 5), 0);
+        assert_eq!(max_corrupted(entry_copies(5, &[Some(2), Some(2)]), 5), 0);
         // Copies with different terms form no majority: one of them is from a deposed leader.
-        assert_eq!(max_corrupted(atlas(3, &[Some(1), Some(2)]), 3), 0);
+        assert_eq!(max_corrupted(entry_copies(3, &[Some(1), Some(2)]), 3), 0);
     }
 
     #[test]
     fn a_non_voter_does_not_count_as_an_intact_copy() {
-        let mut atlas = atlas(5, &[Some(2), Some(2), None, Some(2)]);
-        assert!(atlas.may_corrupt(1, (GROUP, 5)));
-        atlas.keep_voters(&BTreeMap::from([(GROUP, BTreeSet::from([1, 2, 3]))]));
-        assert!(!atlas.may_corrupt(1, (GROUP, 5)), "one of three is harmed already");
-        atlas.keep_voters(&BTreeMap::new());
-        assert_eq!(atlas.targets(1), []);
+        let mut entry_copies = entry_copies(5, &[Some(2), Some(2), None, Some(2)]);
+        assert!(entry_copies.may_corrupt(1, (GROUP, 5)));
+        entry_copies.keep_voters(&BTreeMap::from([(GROUP, BTreeSet::from([1, 2, 3]))]));
+        assert!(!entry_copies.may_corrupt(1, (GROUP, 5)), "one of three is harmed already");
+        entry_copies.keep_voters(&BTreeMap::new());
+        assert_eq!(entry_copies.targets(1), []);
     }
 
     #[test]
     fn a_missing_copy_can_not_be_corrupted() {
-        let atlas = atlas(3, &[Some(2), Some(2), Some(2)]);
-        assert!(!atlas.may_corrupt(4, (GROUP, 5)) && !atlas.may_corrupt(1, (GROUP, 6)));
-        assert_eq!(atlas.targets(1), [(GROUP, 5)]);
+        let entry_copies = entry_copies(3, &[Some(2), Some(2), Some(2)]);
+        assert!(
+            !entry_copies.may_corrupt(4, (GROUP, 5)) && !entry_copies.may_corrupt(1, (GROUP, 6))
+        );
+        assert_eq!(entry_copies.targets(1), [(GROUP, 5)]);
     }
 }

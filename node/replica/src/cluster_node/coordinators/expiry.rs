@@ -8,11 +8,11 @@ use node_core::time::EntryTime;
 use tokio::time::Instant;
 
 use super::sessions::read;
-use crate::member::{Member, Replica};
+use crate::cluster_node::{ClusterNode, Replica};
 use node_raft::RaftGroupError;
 use node_runtime::limits;
 
-impl Member {
+impl ClusterNode {
     /// Makes a table track the usage of its groups as soon as the feature level allows it. Called
     /// BEFORE a command that may create a group, whose type would otherwise be unknown.
     pub(super) async fn track_usage(

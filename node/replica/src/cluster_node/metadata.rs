@@ -10,12 +10,12 @@ use node_core::zoo::{self, Bug};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
-use super::Member;
+use super::ClusterNode;
 use node_raft::peer::PeerError;
 use node_raft::{Applied, RaftGroupError, Role};
 use node_runtime::limits;
 
-impl Member {
+impl ClusterNode {
     /// Reads the metadata linearizably.
     pub async fn fresh_metadata(
         &self,

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::kafka::committer;
 use super::sessions::{GroupSessions, read};
-use super::{CoordinatorError, Member};
+use super::{ClusterNode, CoordinatorError};
 use node_raft::{Applied, RaftGroupError, Role};
 use node_runtime::limits;
 
@@ -74,7 +74,7 @@ impl ClassicCoordinator {
         let (sender, receiver) = oneshot::channel();
         let ticket = Ticket(self.ticket_last);
         self.waiting.insert(ticket, sender);
-        (self.join_rounds.handle_request(table, group, (ticket, request), now_ms), receiver)
+        (self.join_rounds.handle_request(table, group, ticket, request, now_ms), receiver)
     }
 
     /// Sends the replies in `effects`, and returns the commands to propose.
@@ -121,7 +121,7 @@ impl GroupSessions {
     }
 }
 
-impl Member {
+impl ClusterNode {
     /// Passes a request to a classic group's join round and waits for the reply, which may take
     /// until the round completes.
     pub async fn handle_classic_request(
@@ -259,7 +259,7 @@ impl Member {
     }
 
     /// Proposes the commands that join rounds queue, until the node stops.
-    pub(in crate::member) async fn propose_for_join_rounds(self: Arc<Self>) {
+    pub(in crate::cluster_node) async fn propose_for_join_rounds(self: Arc<Self>) {
         let mut in_flight = FuturesUnordered::new();
         loop {
             let proposals = std::mem::take(&mut *self.sessions.lock_proposals());

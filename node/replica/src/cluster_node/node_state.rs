@@ -14,12 +14,12 @@ use node_core::ids::{NodeUuid, ReplicaId};
 use node_core::metadata::{MetadataCommand, MetadataState};
 use tokio::time::Instant;
 
-use super::Member;
+use super::ClusterNode;
 use super::replica::Replica;
 use node_raft::{GroupStatus, Role};
 use node_runtime::limits;
 
-impl Member {
+impl ClusterNode {
     /// Transfers this node's leaderships whenever it is drained, until the node stops.
     pub(super) async fn run_drain(self: Arc<Self>) {
         let mut changes = self.metadata.clone();
@@ -135,9 +135,9 @@ impl Member {
         let Ok(metadata) = self.fresh_metadata(deadline).await else { return };
         let slots = limits::MOVES_AT_ONCE.saturating_sub(metadata.moves_under_way());
         for next in metadata.next_moves(slots, |node| self.liveness.is_alive(node)) {
-            tracing::info!(group = %next.place.group, from = %next.from, to = %next.to, "moves");
+            tracing::info!(group = %next.placement.group, from = %next.from, to = %next.to, "moves");
             self.node_ctx.metrics.raft.moves_begun.inc();
-            self.propose_best_effort(MetadataCommand::PlaceGroup(next.place)).await;
+            self.propose_best_effort(MetadataCommand::PlaceGroup(next.placement)).await;
         }
         for (node, _) in metadata.leaving() {
             if holds_only_metadata(&metadata, node) {

@@ -34,13 +34,13 @@ pub(super) struct Counts {
 }
 
 #[derive(Debug, Clone)]
-pub(super) struct Judgement {
+pub(super) struct HistoryCheck {
     pub(super) counts: Counts,
     pub(super) violations: Vec<Violation>,
 }
 
 /// Checks a history that ends with a final read of every node.
-pub(super) fn judge(history: &History) -> Judgement {
+pub(super) fn check_history(history: &History) -> HistoryCheck {
     let observations = Observations::of(history);
     let violations = checkers::check_all(&observations);
     let mut counts = Counts { replicas_agree: true, ..Counts::default() };
@@ -54,7 +54,7 @@ pub(super) fn judge(history: &History) -> Judgement {
     let reordered =
         |violation: &&Violation| matches!(violation, Violation::AppendsReordered { .. });
     counts.reordered = violations.iter().filter(reordered).count();
-    Judgement { counts, violations }
+    HistoryCheck { counts, violations }
 }
 
 impl Counts {
@@ -149,9 +149,9 @@ mod tests {
         for node in 1..=3 {
             parts.extend(surveyed(2 + node, node, &[10, 11], Some("a")));
         }
-        let judgement = judge(&history(parts));
-        assert_eq!(judgement.violations, []);
-        let line = judgement.counts.line(Some(Duration::from_millis(412)));
+        let checked = check_history(&history(parts));
+        assert_eq!(checked.violations, []);
+        let line = checked.counts.line(Some(Duration::from_millis(412)));
         let expected = "verdict: acked 2, read 2, lost 0, duplicated 0, reordered 0, \
                         failover 412 ms, replicas agree";
         assert_eq!(line, expected);
@@ -163,16 +163,16 @@ mod tests {
         parts.extend(acked(2, 11, 1));
         parts.extend(surveyed(3, 1, &[10, 11, 10], Some("a")));
         parts.extend(surveyed(4, 2, &[10], Some("b")));
-        let judgement = judge(&history(parts));
-        let Counts { lost, duplicated, read, .. } = judgement.counts;
+        let checked = check_history(&history(parts));
+        let Counts { lost, duplicated, read, .. } = checked.counts;
         assert_eq!((lost, duplicated, read), (1, 1, 1));
-        assert!(!judgement.violations.is_empty());
+        assert!(!checked.violations.is_empty());
     }
 
     #[test]
     fn a_missing_chain_hash_counts_as_disagreement() {
         let mut parts = Vec::from(acked(1, 10, 0));
         parts.extend(surveyed(2, 1, &[10], None));
-        assert!(!judge(&history(parts)).counts.replicas_agree);
+        assert!(!check_history(&history(parts)).counts.replicas_agree);
     }
 }

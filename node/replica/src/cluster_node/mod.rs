@@ -1,4 +1,4 @@
-//! [`Member`]: a node that belongs to a cluster, with its replicas and background tasks.
+//! [`ClusterNode`]: a node that belongs to a cluster, with its replicas and background tasks.
 //!
 //! - `local_replica`: the manifest record of each replica on this disk.
 //! - `registry`: all local replicas, open and closed; `replica`: one open replica.
@@ -78,7 +78,7 @@ pub struct NodeContext {
 }
 
 /// A node that belongs to a cluster.
-pub struct Member {
+pub struct ClusterNode {
     node_ctx: NodeContext,
     cluster_id: ClusterId,
     liveness: Arc<Liveness>,
@@ -112,7 +112,7 @@ pub enum RouteError {
     NotOpen { group: GroupId, why: String },
 }
 
-impl Member {
+impl ClusterNode {
     /// Starts opening the stored replicas and spawns the background tasks. It does not wait for the
     /// replicas, because peers may need this node's entries to repair their own.
     pub async fn open(
@@ -142,7 +142,7 @@ impl Member {
         let unsupported_level = tables.unsupported_level.subscribe();
         let registry =
             Self::build_registry(&node_ctx, cluster_id, linearizer.clone(), publish, tables);
-        let member = Arc::new(Self {
+        let cluster_node = Arc::new(Self {
             node_ctx,
             cluster_id,
             liveness,
@@ -158,9 +158,9 @@ impl Member {
             sessions: GroupSessions::new(),
             recent_syncs: Mutex::default(),
         });
-        member.open_stored_replicas().await?;
-        member.spawn_tasks();
-        Ok(member)
+        cluster_node.open_stored_replicas().await?;
+        cluster_node.spawn_tasks();
+        Ok(cluster_node)
     }
 
     fn build_registry(

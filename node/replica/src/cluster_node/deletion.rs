@@ -12,10 +12,10 @@ use node_core::ids::{GroupId, ReplicaId};
 use node_core::metadata::{GroupRecord, MetadataCommand, MetadataState, NodeState, Replica};
 use tokio::time::Instant;
 
-use super::{Member, ReplicaKind};
+use super::{ClusterNode, ReplicaKind};
 use node_runtime::limits;
 
-impl Member {
+impl ClusterNode {
     /// Waits until none of these groups of deleted topics can ever commit an entry again. The local
     /// metadata must already have contained them. Returns `false` at `deadline`.
     pub async fn are_gone(&self, mut groups: Vec<GroupId>, deadline: Instant) -> bool {

@@ -11,14 +11,14 @@ use node_core::cluster_report::{
 use node_core::ids::{GroupId, NodeUuid};
 use quipu_proto::peer::v1 as pb;
 
-use super::Member;
+use super::ClusterNode;
 use super::replica::Replica;
 use node_raft::Role;
 use node_raft::peer::cluster_report as wire;
 use node_runtime::limits;
 use node_storage::LogWriterStats;
 
-impl Member {
+impl ClusterNode {
     /// Collects the reports of this node and of every peer that responds in time.
     pub async fn cluster_report(&self) -> ClusterReport {
         let metadata = self.metadata();

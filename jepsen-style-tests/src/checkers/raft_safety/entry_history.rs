@@ -24,12 +24,12 @@ struct Committed {
 
 /// Written entries by (index, term), and committed entries by index.
 #[derive(Debug, Default)]
-pub(super) struct Ledger {
+pub(super) struct EntryHistory {
     written: BTreeMap<(u64, u64), Written>,
     committed: BTreeMap<u64, Committed>,
 }
 
-impl Ledger {
+impl EntryHistory {
     /// Records that a disk holds an entry after `before`, and checks log matching.
     pub(super) fn record_entry(
         &mut self,

@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 use super::CoordinatorError;
 use super::classic::{ClassicCoordinator, Proposal, is_current};
 use super::patterns::Patterns;
-use crate::member::{Member, Replica};
+use crate::cluster_node::{ClusterNode, Replica};
 use node_raft::{Applied, RaftGroupError, Role};
 use node_runtime::limits;
 
@@ -160,7 +160,7 @@ impl LeaderTerm {
     }
 }
 
-impl Member {
+impl ClusterNode {
     /// Handles a native member's heartbeat on the leader of its coordinator, and fills in its topic
     /// update from the metadata.
     pub async fn handle_member_heartbeat(
@@ -226,9 +226,10 @@ impl Member {
     pub fn member_assignment(
         &self,
         group: &GroupName,
-        (member, instance): (&MemberId, Option<&InstanceId>),
+        member: &MemberId,
+        instance: Option<&InstanceId>,
     ) -> Result<Result<Assignment, GroupOutcome>, CoordinatorError> {
-        let replica = self.led_coordinator(group)?.0;
+        let replica = self.leader_coordinator(group)?.0;
         let assignment = read(&replica, |table| {
             let removed = || table.why_removed(group, instance);
             let consumer_group = table.consumer_group(group).ok_or_else(removed)?;
@@ -248,7 +249,7 @@ impl Member {
         &self,
         group: &GroupName,
     ) -> Result<watch::Receiver<Generation>, CoordinatorError> {
-        let (replica, _) = self.led_coordinator(group)?;
+        let (replica, _) = self.leader_coordinator(group)?;
         let coordinator = replica.local_replica().group;
         replica.group_changes().ok_or(CoordinatorError::NotHere { coordinator })
     }
@@ -260,7 +261,7 @@ impl Member {
         changes: &mut watch::Receiver<Generation>,
         until: Instant,
     ) -> Result<(), CoordinatorError> {
-        let (replica, _) = self.led_coordinator(group)?;
+        let (replica, _) = self.leader_coordinator(group)?;
         let coordinator = replica.local_replica().group;
         tokio::select! {
             biased;
@@ -272,7 +273,10 @@ impl Member {
         }
     }
 
-    fn led_coordinator(&self, group: &GroupName) -> Result<(Arc<Replica>, u64), CoordinatorError> {
+    fn leader_coordinator(
+        &self,
+        group: &GroupName,
+    ) -> Result<(Arc<Replica>, u64), CoordinatorError> {
         let unknown = RaftGroupError::NotLeader { leader: None };
         let coordinator = self.coordinator_of(group).ok_or(unknown)?;
         let replica = self.registry.replica(coordinator);
@@ -292,7 +296,7 @@ impl Member {
         now: bool,
         deadline: Instant,
     ) -> Result<(Arc<Replica>, u64), CoordinatorError> {
-        let (replica, term) = self.led_coordinator(group)?;
+        let (replica, term) = self.leader_coordinator(group)?;
         let coordinator = replica.local_replica().group;
         let confirmed = self.sessions.with(coordinator, term, |term_state| term_state.confirmed);
         let fresh = confirmed.is_some_and(|at| at.elapsed() < limits::GROUPS_LEAD_CONFIRMED);
@@ -300,7 +304,7 @@ impl Member {
             let requested_at = Instant::now();
             self.linearizer.linearize(replica.raft(), deadline).await?;
             // If this node was deposed meanwhile, the read index came from another leader.
-            if self.led_coordinator(group)?.1 != term {
+            if self.leader_coordinator(group)?.1 != term {
                 return Err(RaftGroupError::NotLeader { leader: None }.into());
             }
             self.sessions
@@ -310,7 +314,7 @@ impl Member {
     }
 
     /// Expires sessions and proposes topic updates, until the node stops.
-    pub(in crate::member) async fn maintain_groups(self: Arc<Self>) {
+    pub(in crate::cluster_node) async fn maintain_groups(self: Arc<Self>) {
         let term_led = |coordinator| {
             let summary = self.registry.replica(coordinator)?.raft().summary();
             (summary.role == Role::Leader).then_some(summary.term)
@@ -329,9 +333,9 @@ impl Member {
                 self.tick_join_rounds(replica, summary.term);
                 if in_flight.insert(coordinator) {
                     let replica = Arc::clone(replica);
-                    let member = &self;
+                    let cluster_node = &self;
                     maintained.push(async move {
-                        member.maintain_coordinator(&replica, summary.term).await;
+                        cluster_node.maintain_coordinator(&replica, summary.term).await;
                         coordinator
                     });
                 }
@@ -460,7 +464,7 @@ fn pending_topic_update(table: &GroupTable, metadata: &MetadataState) -> Option<
         table.consumer_groups().flat_map(|(_, consumer_group)| consumer_group.members().values());
     let mut used: BTreeSet<&TopicName> =
         members.flat_map(|member| &member.profile.topics).chain(table.topics().keys()).collect();
-    if metadata.level() >= FeatureLevel::TOPICS_GROW && table.has_room() {
+    if metadata.level() >= FeatureLevel::TOPICS_GROW && table.has_spare_capacity() {
         used.extend(table.topics_with_offsets());
     }
     let mut update = topic_update(metadata, used);

@@ -18,7 +18,7 @@ use node_core::metadata::{RegisterNode, Replica as Placed};
 use node_core::zoo::{self, Bug};
 use tokio::time::Instant;
 
-use super::Member;
+use super::ClusterNode;
 use super::local_replica::{LocalReplica, ReplicaKind};
 use super::metadata::node_spec;
 use super::replica::Replica;
@@ -29,7 +29,7 @@ use node_runtime::limits;
 /// The linearizable metadata of one round: `None` if not fetched yet, `Some(None)` if that failed.
 type Fresh = Option<Option<Arc<MetadataState>>>;
 
-impl Member {
+impl ClusterNode {
     /// Reconciles on every metadata change, and periodically.
     pub(super) async fn run_reconciler(self: Arc<Self>) {
         let mut changes = self.metadata.clone();

@@ -11,7 +11,7 @@ use node_core::ids::{GroupId, NodeUuid};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
-use super::Member;
+use super::ClusterNode;
 use crate::partition::Partition;
 use node_runtime::limits;
 
@@ -33,7 +33,7 @@ pub struct MeasuredPosition {
     pub waiting: Duration,
 }
 
-impl Member {
+impl ClusterNode {
     /// Measures each position, in order. `None` if no replica responded by `deadline`.
     pub async fn measure(
         &self,
@@ -60,7 +60,7 @@ impl Member {
         measured
     }
 
-    /// Like [`Member::measure`], using local replicas only.
+    /// Like [`ClusterNode::measure`], using local replicas only.
     pub async fn measure_here(
         &self,
         queries: &[PositionQuery],

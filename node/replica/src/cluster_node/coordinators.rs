@@ -28,7 +28,7 @@ pub use self::kafka::{KafkaHeartbeatRequest, LeaderConsumerGroup};
 pub(super) use self::recreated::Recreated;
 use self::recreated::commits_of;
 pub use self::sessions::{Assignment, GroupSessions};
-use super::{Member, Replica};
+use super::{ClusterNode, Replica};
 use crate::tables::Shared;
 use node_raft::{Applied, RaftGroupError};
 use node_runtime::limits;
@@ -44,7 +44,7 @@ pub enum CoordinatorError {
     Raft(#[from] RaftGroupError),
 }
 
-impl Member {
+impl ClusterNode {
     /// The coordinator of a consumer group; `None` before the cluster is bootstrapped.
     pub fn coordinator_of(&self, group: &GroupName) -> Option<GroupId> {
         let count = self.metadata.borrow().coordinator_count();

@@ -18,7 +18,7 @@ use quipu_proto::peer::v1 as pb;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
-use super::Member;
+use super::ClusterNode;
 use super::local_replica::{LocalReplica, ReplicaKind};
 use super::registry::OpenTask;
 use super::replica::{OpenError, Replica};
@@ -58,7 +58,7 @@ impl Default for OpenPermits {
     }
 }
 
-impl Member {
+impl ClusterNode {
     /// Starts opening a replica, after closing any open replica of the group. The receiver resolves
     /// when the replica is open, or an attempt with repair has failed.
     pub(super) async fn begin_opening(
@@ -75,7 +75,7 @@ impl Member {
     ) -> oneshot::Receiver<()> {
         let (opened, receiver) = oneshot::channel();
         if let Some(to_open) = self.registry.to_open(local_replica).await {
-            let member = self.clone();
+            let cluster_node = self.clone();
             let ended = to_open.ended.clone().drop_guard();
             let cancel = to_open.cancel.clone();
             self.spawn(async move {
@@ -83,7 +83,7 @@ impl Member {
                 tokio::select! {
                     biased;
                     () = cancel.cancelled() => {}
-                    () = member.keep_opening(to_open, failed, opened) => {}
+                    () = cluster_node.keep_opening(to_open, failed, opened) => {}
                 }
             });
         }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::Member;
+use super::ClusterNode;
 use node_raft::probe;
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 use node_storage::LogWriterStats;
 
-impl Member {
+impl ClusterNode {
     /// The Raft state of each open replica, for the simulator.
     pub fn probe(&self) -> Vec<probe::LiveReplica> {
         self.registry.all().iter().map(|replica| probe::live_replica(replica.raft())).collect()

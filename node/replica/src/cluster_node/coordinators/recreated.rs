@@ -16,7 +16,7 @@ use node_core::time::EntryTime;
 
 /// The topic ids that this node has seen, and the offsets that are stale.
 #[derive(Debug, Default)]
-pub(in crate::member) struct Recreated {
+pub(in crate::cluster_node) struct Recreated {
     ids: BTreeMap<TopicName, TopicId>,
     /// The metadata position that `ids` reflects.
     noted: Option<RaftPosition>,
