@@ -29,7 +29,7 @@ pub struct EntryCopies {
 impl EntryCopies {
     /// Scans the disks, given as (node id, disk).
     pub fn scan<'a>(disks: impl IntoIterator<Item = (u64, &'a MemoryEngine)>) -> Self {
-        let mut entry_copies = Self::default();
+        let mut copies = Self::default();
         for (node, disk) in disks {
             let corrupted = disk.damaged_keys();
             disk.for_each_row(|space, key, value| match space {
@@ -38,18 +38,18 @@ impl EntryCopies {
                     let whole = !corrupted.contains(&(space, key.clone()));
                     let stored = entry::decode(group, index, value.clone()).ok();
                     let term = stored.filter(|_| whole).map(|stored| stored.term);
-                    entry_copies.add_copy(node, (group, index), term);
+                    copies.add_copy(node, (group, index), term);
                 }
                 Space::State => {
                     let parsed = keys::parse_state(key);
                     let replica_key = parsed.filter(|parsed| parsed.kind == keys::KeyKind::Replica);
                     if let Some(group) = replica_key.and_then(|replica_key| replica_key.group) {
-                        entry_copies.add_replica(node, group);
+                        copies.add_replica(node, group);
                     }
                 }
             });
         }
-        entry_copies
+        copies
     }
 
     /// Keeps only the replicas in `voters` (node ids by group), because other replicas may be in
@@ -141,20 +141,20 @@ mod tests {
     const GROUP: GroupId = GroupId(1_000);
 
     /// Builds replicas 1 to `replicas`, whose copies of entry 5 have `terms`, starting at node 1.
-    fn entry_copies(replicas: u64, terms: &[Option<u64>]) -> EntryCopies {
-        let mut entry_copies = EntryCopies::default();
-        (1..=replicas).for_each(|node| entry_copies.add_replica(node, GROUP));
+    fn copies(replicas: u64, terms: &[Option<u64>]) -> EntryCopies {
+        let mut copies = EntryCopies::default();
+        (1..=replicas).for_each(|node| copies.add_replica(node, GROUP));
         for (node, term) in (1..).zip(terms) {
-            entry_copies.add_copy(node, (GROUP, 5), *term);
+            copies.add_copy(node, (GROUP, 5), *term);
         }
-        entry_copies
+        copies
     }
 
-    fn max_corrupted(mut entry_copies: EntryCopies, replicas: u64) -> usize {
+    fn max_corrupted(mut copies: EntryCopies, replicas: u64) -> usize {
         let mut corrupted = 0;
         for node in 1..=replicas {
-            if entry_copies.may_corrupt(node, (GROUP, 5)) {
-                entry_copies.mark_corrupt(node, (GROUP, 5));
+            if copies.may_corrupt(node, (GROUP, 5)) {
+                copies.mark_corrupt(node, (GROUP, 5));
                 corrupted += 1;
             }
         }
@@ -165,76 +165,69 @@ mod tests {
     fn a_minority_of_an_entrys_copies_may_be_corrupted() {
         for (replicas, tolerated) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2), (7, 3)] {
             let terms = vec![Some(2); usize::try_from(replicas).expect("small")];
-            assert_eq!(max_corrupted(entry_copies(replicas, &terms), replicas), tolerated);
+            assert_eq!(max_corrupted(copies(replicas, &terms), replicas), tolerated);
         }
     }
 
     #[test]
     fn one_intact_copy_always_remains() {
         // Three of five hold the entry: two copies may be corrupted, and the third remains.
-        assert_eq!(max_corrupted(entry_copies(5, &[Some(2), Some(2), Some(2)]), 5), 2);
-        assert_eq!(max_corrupted(entry_copies(3, &[Some(2), None, Some(2)]), 3), 0);
+        assert_eq!(max_corrupted(copies(5, &[Some(2), Some(2), Some(2)]), 5), 2);
+        assert_eq!(max_corrupted(copies(3, &[Some(2), None, Some(2)]), 3), 0);
     }
 
     #[test]
     fn the_last_intact_copy_is_not_on_a_node_that_stays_down() {
-        let mut entry_copies = entry_copies(3, &[None, Some(2), Some(2)]);
-        entry_copies
+        let mut copies = copies(3, &[None, Some(2), Some(2)]);
+        copies
             .copies
             .insert((GROUP, 6), BTreeMap::from([(1, Some(2)), (2, Some(2)), (3, Some(2))]));
-        entry_copies.copies.insert((GROUP, 7), BTreeMap::from([(1, Some(2)), (2, Some(2))]));
-        entry_copies.set_stay_dead(&BTreeSet::from([2]));
-        assert_eq!(
-            entry_copies.targets(1),
-            [(GROUP, 6)],
-            "of 7 only node 2 would have a whole one"
-        );
-        assert_eq!(entry_copies.targets(2), [(GROUP, 6), (GROUP, 7)]);
+        copies.copies.insert((GROUP, 7), BTreeMap::from([(1, Some(2)), (2, Some(2))]));
+        copies.set_stay_dead(&BTreeSet::from([2]));
+        assert_eq!(copies.targets(1), [(GROUP, 6)], "of 7 only node 2 would have a whole one");
+        assert_eq!(copies.targets(2), [(GROUP, 6), (GROUP, 7)]);
     }
 
     #[test]
     fn a_replica_is_lost_when_no_live_node_has_its_corrupt_entry() {
-        let mut entry_copies = entry_copies(3, &[None, Some(2)]);
-        let lost =
-            |entry_copies: &EntryCopies| [1, 2, 3].map(|node| entry_copies.is_lost(node, GROUP));
-        assert_eq!(lost(&entry_copies), [false; 3]);
-        entry_copies.set_stay_dead(&BTreeSet::from([2]));
-        assert_eq!(lost(&entry_copies), [true, false, false]);
+        let mut copies = copies(3, &[None, Some(2)]);
+        let lost = |copies: &EntryCopies| [1, 2, 3].map(|node| copies.is_lost(node, GROUP));
+        assert_eq!(lost(&copies), [false; 3]);
+        copies.set_stay_dead(&BTreeSet::from([2]));
+        assert_eq!(lost(&copies), [true, false, false]);
     }
 
     #[test]
     fn a_replica_is_lost_when_the_other_logs_begin_at_its_corrupt_entry() {
-        let mut entry_copies = entry_copies(3, &[None, Some(2), Some(2)]);
-        entry_copies.add_copy(1, (GROUP, 3), Some(2));
-        entry_copies.add_copy(1, (GROUP, 4), Some(2));
-        assert!(entry_copies.is_lost(1, GROUP));
-        entry_copies.add_copy(2, (GROUP, 4), Some(2));
-        assert!(!entry_copies.is_lost(1, GROUP), "one entry in common is enough");
+        let mut copies = copies(3, &[None, Some(2), Some(2)]);
+        copies.add_copy(1, (GROUP, 3), Some(2));
+        copies.add_copy(1, (GROUP, 4), Some(2));
+        assert!(copies.is_lost(1, GROUP));
+        copies.add_copy(2, (GROUP, 4), Some(2));
+        assert!(!copies.is_lost(1, GROUP), "one entry in common is enough");
     }
 
     #[test]
     fn an_entry_that_no_majority_holds_is_left_alone() {
-        assert_eq!(max_corrupted(entry_copies(5, &[Some(2), Some(2)]), 5), 0);
+        assert_eq!(max_corrupted(copies(5, &[Some(2), Some(2)]), 5), 0);
         // Copies with different terms form no majority: one of them is from a deposed leader.
-        assert_eq!(max_corrupted(entry_copies(3, &[Some(1), Some(2)]), 3), 0);
+        assert_eq!(max_corrupted(copies(3, &[Some(1), Some(2)]), 3), 0);
     }
 
     #[test]
     fn a_non_voter_does_not_count_as_an_intact_copy() {
-        let mut entry_copies = entry_copies(5, &[Some(2), Some(2), None, Some(2)]);
-        assert!(entry_copies.may_corrupt(1, (GROUP, 5)));
-        entry_copies.keep_voters(&BTreeMap::from([(GROUP, BTreeSet::from([1, 2, 3]))]));
-        assert!(!entry_copies.may_corrupt(1, (GROUP, 5)), "one of three is harmed already");
-        entry_copies.keep_voters(&BTreeMap::new());
-        assert_eq!(entry_copies.targets(1), []);
+        let mut copies = copies(5, &[Some(2), Some(2), None, Some(2)]);
+        assert!(copies.may_corrupt(1, (GROUP, 5)));
+        copies.keep_voters(&BTreeMap::from([(GROUP, BTreeSet::from([1, 2, 3]))]));
+        assert!(!copies.may_corrupt(1, (GROUP, 5)), "one of three is harmed already");
+        copies.keep_voters(&BTreeMap::new());
+        assert_eq!(copies.targets(1), []);
     }
 
     #[test]
     fn a_missing_copy_can_not_be_corrupted() {
-        let entry_copies = entry_copies(3, &[Some(2), Some(2), Some(2)]);
-        assert!(
-            !entry_copies.may_corrupt(4, (GROUP, 5)) && !entry_copies.may_corrupt(1, (GROUP, 6))
-        );
-        assert_eq!(entry_copies.targets(1), [(GROUP, 5)]);
+        let copies = copies(3, &[Some(2), Some(2), Some(2)]);
+        assert!(!copies.may_corrupt(4, (GROUP, 5)) && !copies.may_corrupt(1, (GROUP, 6)));
+        assert_eq!(copies.targets(1), [(GROUP, 5)]);
     }
 }

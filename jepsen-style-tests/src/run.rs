@@ -67,10 +67,10 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
     let history = simulation.recorder.history();
     let mut violations = simulation.violation_sink.take();
     violations.extend(check_all(&Observations::of(&history)));
-    if let Some(EventWorkload { event_observations, .. }) = &simulation.event_workload {
-        let event_observations = event_observations.borrow();
-        faults.count("answers of indexes and filters", event_observations.results.len() as u64);
-        violations.extend(events_are_found::check(&event_observations));
+    if let Some(EventWorkload { observed, .. }) = &simulation.event_workload {
+        let observed = observed.borrow();
+        faults.count("answers of indexes and filters", observed.results.len() as u64);
+        violations.extend(events_are_found::check(&observed));
     }
     if plan.guests > 0 {
         faults.count("calls of users", simulation.guests.served.get());

@@ -199,7 +199,10 @@ async fn run_node(config: NodeConfig, store: &mut StoreState) -> anyhow::Result<
         *store = StoreState::MayBeOpen;
         // A single signal also interrupts a long recovery.
         let node = tokio::select! {
-            node = Node::start(config, env, metrics, readiness) => node?,
+            // The message of a `StartError` includes its sources, so they are not printed again.
+            node = Node::start(config, env, metrics, readiness) => {
+                node.map_err(anyhow::Error::msg)?
+            }
             Some(signal) = signals.recv() => {
                 tracing::info!(signal, "stopping during the start");
                 return Ok(ExitReason::Stopped);

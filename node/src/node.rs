@@ -4,6 +4,7 @@
 use std::io;
 use std::sync::{Arc, Weak};
 
+use node_core::cause::Cause;
 use node_core::ids::{NodeLabel, NodeUuid};
 use node_core::metadata::MetadataState;
 use tokio::sync::watch;
@@ -11,7 +12,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use node_raft::peer::Peers;
-use node_replica::bootstrap::ClusterBootstrap;
+use node_replica::bootstrap::{BootstrapError, ClusterBootstrap};
 use node_replica::cluster_node::NodeContext;
 use node_replica::liveness::Departure;
 use node_runtime::config::{ListenerConfig, NodeConfig};
@@ -46,10 +47,10 @@ pub enum StartError {
     },
     /// The Raft groups stored on this disk could not be resumed.
     #[error("can't take up the cluster's work: {0}")]
-    Resume(String),
+    Resume(#[source] Box<BootstrapError>),
     /// The TLS certificates can't be used.
     #[error("can't use TLS: {0}")]
-    Tls(String),
+    Tls(#[source] Cause),
 }
 
 /// A running node.
@@ -119,7 +120,7 @@ impl Node {
         node.readiness.send_replace(Readiness::NotReady(bootstrap.waits_for(None).into()));
         if let Err(failure) = bootstrap.resume().await {
             node.close().await;
-            return Err(StartError::Resume(failure.to_string()));
+            return Err(StartError::Resume(Box::new(failure)));
         }
         let announcer = bootstrap.clone();
         spawn_until(stop.clone(), async move { announcer.announce_readiness().await });
@@ -144,13 +145,13 @@ impl Node {
 
     /// The state of each open replica. The simulator compares it with the contents of the disks.
     pub fn probe(&self) -> Vec<node_replica::probe::LiveReplica> {
-        self.bootstrap.cluster_node().map(|cluster_node| cluster_node.probe()).unwrap_or_default()
+        self.bootstrap.cluster_node().map(|node| node.probe()).unwrap_or_default()
     }
 
     /// The cluster metadata as applied on this node, or `None` while it belongs to no cluster. The
     /// simulator compares it between nodes.
     pub fn metadata(&self) -> Option<Arc<MetadataState>> {
-        self.bootstrap.cluster_node().map(|cluster_node| cluster_node.metadata())
+        self.bootstrap.cluster_node().map(|node| node.metadata())
     }
 
     /// Spawns a task that fails the node once it is removed from the cluster or replaced by another
@@ -159,10 +160,8 @@ impl Node {
         let mut cluster_node = self.bootstrap.watch();
         let fatal = self.fatal.clone();
         spawn_until(self.stop.clone(), async move {
-            let Ok(cluster_node) = cluster_node
-                .wait_for(Option::is_some)
-                .await
-                .map(|cluster_node| cluster_node.clone())
+            let Ok(cluster_node) =
+                cluster_node.wait_for(Option::is_some).await.map(|current| current.clone())
             else {
                 return;
             };
@@ -189,9 +188,7 @@ impl Node {
     /// Whether another node has reported that this node was removed from the cluster. Tells a
     /// removal from other reasons for which [`Node::failed`] resolves.
     pub fn was_removed(&self) -> bool {
-        self.bootstrap
-            .cluster_node()
-            .is_some_and(|cluster_node| cluster_node.liveness().is_removed())
+        self.bootstrap.cluster_node().is_some_and(|node| node.liveness().is_removed())
     }
 
     /// Resolves with the reason when the node can't continue: for example a disk write or sync

@@ -73,7 +73,7 @@ struct Batch<P> {
     record_count: u32,
     expires_at: Instant,
     /// Assigned on the first send. Invariant: the queue holds batches with older producer ids
-    /// first, then those with the session's id, then those without an identity.
+    /// first, then those with the current id, then those without an identity.
     identity: Option<ProducerIdentity>,
     /// Request id of the latest attempt. Only its failure triggers a retry.
     current: Option<u64>,

@@ -70,8 +70,8 @@ mod tests {
 
     #[test]
     fn a_read_that_misses_what_was_acknowledged_before_its_bound_is_a_violation() {
-        let (judged, operations) = read_after(150, Level::Bounded { max_ms: 100 }, None);
-        assert_eq!(judged.expect_err("a violation").operations(), operations);
+        let (result, operations) = read_after(150, Level::Bounded { max_ms: 100 }, None);
+        assert_eq!(result.expect_err("a violation").operations(), operations);
     }
 
     #[test]

@@ -65,11 +65,11 @@ impl Query {
 }
 
 /// Returns the first violation.
-pub fn check(event_observations: &EventObservations) -> Option<Violation> {
+pub fn check(observed: &EventObservations) -> Option<Violation> {
     let broken = |kind, what| Some(Violation::Other { kind, what });
     let mut log = BTreeMap::new();
     let mut positions = BTreeMap::new();
-    for &(partition, offset, event) in &event_observations.observed_events {
+    for &(partition, offset, event) in &observed.observed_events {
         let position = (partition, offset);
         if let Some(other) = positions.insert(event, position).filter(|other| *other != position) {
             return broken(
@@ -84,10 +84,10 @@ pub fn check(event_observations: &EventObservations) -> Option<Violation> {
             );
         }
     }
-    for QueryResult { by, partition, offsets, query, events } in &event_observations.results {
+    for QueryResult { by, partition, offsets, query, events } in &observed.results {
         let about = || format!("{by}, asked for {query:?} in {offsets:?} of {partition},");
         for (offset, event) in events {
-            let is_beyond = event_observations.ends.get(partition).is_some_and(|end| offset >= end);
+            let is_beyond = observed.ends.get(partition).is_some_and(|end| offset >= end);
             let is_other = log.get(&(*partition, *offset)).is_some_and(|logged| logged != event);
             if is_beyond || is_other || !query.wants(*event) {
                 return broken("event-invented", format!("{} gave {event} at {offset}", about()));
@@ -110,13 +110,13 @@ mod tests {
     fn verdict(log: &[u64], offsets: Range<u64>, events: &[(u64, u64)]) -> Option<&'static str> {
         let by = String::new();
         let events = events.iter().copied().collect();
-        let event_observations = EventObservations {
+        let observed = EventObservations {
             observed_events: (0..).zip(log).map(|(offset, event)| (0, offset, *event)).collect(),
             ends: [(0, 3)].into(),
             results: vec![QueryResult { by, partition: 0, offsets, query: Query::Filter, events }],
             ..EventObservations::default()
         };
-        check(&event_observations).map(|violation| violation.kind())
+        check(&observed).map(|violation| violation.kind())
     }
 
     #[test]

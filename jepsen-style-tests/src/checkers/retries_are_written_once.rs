@@ -147,9 +147,9 @@ mod tests {
             scenario.acked(zombie, 1);
             (scenario.run_check(check), newer, zombie)
         };
-        let (judged, newer, zombie) = play(true);
+        let (result, newer, zombie) = play(true);
         let expected = Violation::ZombieAccepted { partition: 0, newer, zombie };
-        assert_eq!(judged, Err(expected));
+        assert_eq!(result, Err(expected));
         assert_eq!(play(false).0, Ok(()), "it may have come first");
     }
 }

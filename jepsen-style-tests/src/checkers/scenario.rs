@@ -209,13 +209,13 @@ impl Scenario {
         &self,
         check: impl Fn(&Case<'_>) -> Result<(), Violation>,
     ) -> Result<(), Violation> {
-        let judged = check(&Case::new(0, &self.partition()));
-        if let Err(violation) = &judged {
+        let result = check(&Case::new(0, &self.partition()));
+        if let Err(violation) = &result {
             let shown = self.recorder.history().only(&violation.operations());
             let shown = Observations::of(&shown).partitions.remove(&0).unwrap_or_default();
             assert!(check(&Case::new(0, &shown)).is_err(), "{violation} names too little");
         }
-        judged
+        result
     }
 
     /// Runs all checkers.

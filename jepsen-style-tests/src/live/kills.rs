@@ -16,7 +16,7 @@ use crate::live::NODES;
 use crate::live::cluster::LiveCluster;
 use crate::live::final_reads::read_final_logs;
 use crate::live::harness::{Harness, Report};
-use crate::live::history_check::history_check;
+use crate::live::history_check::check_history;
 use crate::live::load::{Acks, Load, Plan};
 use crate::live::loop_disks::LoopDisks;
 use crate::live::recorder::Recorder;

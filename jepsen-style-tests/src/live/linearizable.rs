@@ -24,7 +24,7 @@ use crate::history::{Answer, Call, FaultResult, History};
 use crate::live::cluster::LiveCluster;
 use crate::live::final_reads::read_final_logs;
 use crate::live::harness::{Harness, Report};
-use crate::live::history_check::{Counts, history_check};
+use crate::live::history_check::{Counts, check_history};
 use crate::live::recorder::{Recorder, failure, read_failure};
 use crate::live::{pause, payload};
 use crate::violation::Violation;

@@ -24,7 +24,7 @@ use quipu_client::{Client, ClientConfig, NewTopic};
 use crate::live::NODES;
 use crate::live::final_reads::read_final_logs_of;
 use crate::live::harness::{Harness, Report};
-use crate::live::history_check::history_check;
+use crate::live::history_check::check_history;
 use crate::live::load::{Load, Plan};
 use crate::live::timeliness::Timeliness;
 

@@ -1,7 +1,7 @@
 //! Disk faults: corruption, lost disks, full disks and slow syncs.
 //!
-//! `EntryCopies` limits corruption so that an intact copy remains and clients must not notice. Entries
-//! are corrupted while the node is down, because a running node may serve them from memory.
+//! `EntryCopies` limits corruption so that an intact copy remains and clients must not notice.
+//! Entries are corrupted while the node is down, because a running node may serve them from memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -98,9 +98,9 @@ impl Kind for DamagedEntries {
         if ctx.world.nodes().iter().any(NodeHost::was_lost) {
             return Injection::Skipped("a disk was lost, and what it had is not all there again");
         }
-        let mut entry_copies = scan(ctx.world.nodes());
-        entry_copies.set_stay_dead(ctx.stay_dead);
-        let mut targets = entry_copies.targets(label);
+        let mut copies = scan(ctx.world.nodes());
+        copies.set_stay_dead(ctx.stay_dead);
+        let mut targets = copies.targets(label);
         if targets.len() < 2 {
             return Injection::Skipped("it holds nothing that may be damaged");
         }
@@ -117,7 +117,7 @@ impl Kind for DamagedEntries {
                 (CorruptionPlan::Truncate(len), _) => disk.damage(&key, Damage::Truncate { len }),
                 (CorruptionPlan::Misdirect, Some(other)) if !corrupted.contains(&other) => {
                     corrupted.push(other);
-                    entry_copies.mark_corrupt(label, *other);
+                    copies.mark_corrupt(label, *other);
                     disk.misdirect(&keys::log_entry(other.0, other.1), &key)
                 }
                 (CorruptionPlan::Unreadable | CorruptionPlan::Misdirect, _) => {
@@ -125,7 +125,7 @@ impl Kind for DamagedEntries {
                 }
             };
             if done {
-                entry_copies.mark_corrupt(label, *entry_id);
+                copies.mark_corrupt(label, *entry_id);
                 corrupted.push(entry_id);
             }
         }
@@ -169,9 +169,9 @@ impl Kind for LostDisk {
 }
 
 fn scan(nodes: &[NodeHost]) -> EntryCopies {
-    let mut entry_copies = EntryCopies::scan(nodes.iter().map(|host| (host.label(), host.disk())));
-    entry_copies.keep_voters(&voters(nodes));
-    entry_copies
+    let mut copies = EntryCopies::scan(nodes.iter().map(|host| (host.label(), host.disk())));
+    copies.keep_voters(&voters(nodes));
+    copies
 }
 
 /// The voting nodes of each group in all effective configurations, according to its leader. Groups

@@ -15,8 +15,8 @@ use crate::world::NodeHost;
 
 /// Whether every group that has a majority without `dead` also has a majority of intact replicas.
 pub(super) fn can_do_without(dead: &BTreeSet<u64>, nodes: &[NodeHost]) -> bool {
-    let mut entry_copies = EntryCopies::scan(nodes.iter().map(|host| (host.label(), host.disk())));
-    entry_copies.set_stay_dead(dead);
+    let mut copies = EntryCopies::scan(nodes.iter().map(|host| (host.label(), host.disk())));
+    copies.set_stay_dead(dead);
     let live: Vec<LiveReplica> = nodes.iter().flat_map(NodeHost::live).collect();
     let mut with_the_dead = BTreeSet::new();
     let mut whole = BTreeSet::new();
@@ -24,7 +24,7 @@ pub(super) fn can_do_without(dead: &BTreeSet<u64>, nodes: &[NodeHost]) -> bool {
         for held in probe::replicas(host.disk()).unwrap_or_default() {
             if dead.contains(&host.label()) {
                 with_the_dead.insert((held.group, held.replica));
-            } else if !entry_copies.is_lost(host.label(), GroupId(held.group)) {
+            } else if !copies.is_lost(host.label(), GroupId(held.group)) {
                 whole.insert((held.group, held.replica));
             }
         }

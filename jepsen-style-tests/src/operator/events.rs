@@ -36,7 +36,7 @@ pub(super) async fn require_all(
         return Ok(());
     }
     let mut member = member(client);
-    let ends = event_workload.event_observations.borrow().ends.clone();
+    let ends = event_workload.observed.borrow().ends.clone();
     require("no lag of the group that filters", SERVES_WITHIN, async || {
         event_workload.take_some(&mut member).await;
         let offsets = client.groups().fetch(GROUP, &[]).await?;
@@ -47,18 +47,12 @@ pub(super) async fn require_all(
         Ok(())
     })
     .await?;
-    let event_observations = &mut *event_workload.event_observations.borrow_mut();
+    let observed = &mut *event_workload.observed.borrow_mut();
     for (partition, end) in ends {
-        let events = event_observations.delivered.remove(&partition).unwrap_or_default();
+        let events = observed.delivered.remove(&partition).unwrap_or_default();
         let by = "the group".to_owned();
         let query = Query::Filter;
-        event_observations.results.push(QueryResult {
-            by,
-            partition,
-            offsets: 0..end,
-            query,
-            events,
-        });
+        observed.results.push(QueryResult { by, partition, offsets: 0..end, query, events });
     }
     Ok(())
 }
@@ -98,9 +92,9 @@ async fn read_all(
         let fetched = client.fetch(TOPIC, partition, offset, options).await?;
         let seen =
             fetched.records.iter().map(|record| (partition, record.offset, number_of(record)));
-        event_workload.event_observations.borrow_mut().observed_events.extend(seen);
+        event_workload.observed.borrow_mut().observed_events.extend(seen);
         offset = fetched.next_offset;
     }
-    event_workload.event_observations.borrow_mut().ends.insert(partition, offset);
+    event_workload.observed.borrow_mut().ends.insert(partition, offset);
     Ok(())
 }

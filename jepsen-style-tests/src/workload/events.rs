@@ -45,14 +45,14 @@ pub struct EventsPlan {
 pub struct EventWorkload {
     pub plan: EventsPlan,
     /// The clients' observations.
-    pub event_observations: Rc<RefCell<EventObservations>>,
+    pub observed: Rc<RefCell<EventObservations>>,
     /// The number of the next new event.
     pub next: Rc<Cell<u64>>,
 }
 
 impl EventWorkload {
     pub fn new(plan: EventsPlan) -> Self {
-        Self { plan, event_observations: Rc::default(), next: Rc::default() }
+        Self { plan, observed: Rc::default(), next: Rc::default() }
     }
 
     /// Appends until the faults end. About a quarter of the events are duplicates.
@@ -79,7 +79,7 @@ impl EventWorkload {
                     .await
                     .ok()
                     .and_then(|metadata| Some((metadata.partition, metadata.offset?)));
-                self.event_observations
+                self.observed
                     .borrow_mut()
                     .observed_events
                     .extend(written_at.map(|(partition, offset)| (partition, offset, number)));
@@ -132,7 +132,7 @@ impl EventWorkload {
         let handle = async |record: ConsumedRecord| {
             // A member that is killed during this sleep has not processed the record.
             sleep(Duration::from_millis(1)).await;
-            let delivered = &mut self.event_observations.borrow_mut().delivered;
+            let delivered = &mut self.observed.borrow_mut().delivered;
             delivered
                 .entry(record.partition)
                 .or_default()
@@ -176,7 +176,7 @@ impl EventWorkload {
     ) {
         let by = format!("node {}", node.unwrap_or(0));
         let events = records.iter().map(|record| (record.offset, number_of(record))).collect();
-        self.event_observations.borrow_mut().results.push(QueryResult {
+        self.observed.borrow_mut().results.push(QueryResult {
             by,
             partition,
             offsets,

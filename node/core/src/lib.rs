@@ -8,6 +8,7 @@
 //! Code map:
 //!
 //! - [`ids`], [`time`], [`position`]: basic types.
+//! - [`cause`]: the source of an error that is cloned.
 //! - [`codec`]: the bounded binary codec of every stored or sent format.
 //! - [`limits`]: every bound, with its unit and reason.
 //! - [`features`]: the feature levels that a build supports, and what each adds.
@@ -24,6 +25,7 @@
 //! - [`zoo`]: planted bugs, compiled only into special test builds.
 
 pub mod access;
+pub mod cause;
 pub mod cluster_report;
 pub mod codec;
 pub mod event_index;

@@ -38,7 +38,8 @@ fn log_in(hash: Hash, first: &[u8], made_up: &[u8]) {
     let signed = format!("c={header},{nonce}server");
     let auth_message = format!("{bare},{challenge},{signed}").into_bytes();
     let (stored_key, server_key) = keys.split_at(hash.output_bytes());
-    let pairs = hash.sign(SALTED, b"Client Key").into_iter().zip(hash.sign(stored_key, &auth_message));
+    let signature = hash.sign(stored_key, &auth_message);
+    let pairs = hash.sign(SALTED, b"Client Key").into_iter().zip(signature);
     let proof = Vec::from_iter(pairs.map(|(key, signature)| key ^ signature));
     let last = |proof: &[u8]| format!("{signed},p={}", STANDARD.encode(proof)).into_bytes();
     let answer = format!("v={}", STANDARD.encode(hash.sign(server_key, &auth_message)));

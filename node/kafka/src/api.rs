@@ -14,6 +14,7 @@ use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use super::connection::Peer;
 use super::lengths::{self, CLIENT_START, MalformedError};
 use super::{admin, fetch, metadata, offsets, partitions, produce, producers, topics};
+use node_core::cause::Cause;
 use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::error::ApiError;
@@ -100,7 +101,11 @@ pub(super) enum RequestError {
     #[error("a request that is none: {0}")]
     Malformed(#[from] MalformedError),
     #[error("a request that can't be read: {what}: {reason}")]
-    Undecodable { what: String, reason: String },
+    Undecodable {
+        what: String,
+        #[source]
+        reason: Cause,
+    },
     #[error("records with acks=0 were refused: {error:?}")]
     FailedWithoutAcks { error: ResponseError },
     #[error("a request that is not supported: {} version {version}; see docs/kafka.md", name(*key))]
@@ -239,7 +244,7 @@ impl Request {
     pub(super) fn decode<T: Decodable>(&self) -> Result<T, RequestError> {
         T::decode(&mut self.body.clone(), self.version).map_err(|error| RequestError::Undecodable {
             what: format!("{:?} version {}", self.api.key, self.version),
-            reason: error.to_string(),
+            reason: Cause::new(error),
         })
     }
 

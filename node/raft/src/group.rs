@@ -9,6 +9,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use node_core::cause::Cause;
 use node_core::ids::{GroupId, NodeUuid, ReplicaId};
 use node_core::position::RaftPosition;
 use openraft::async_runtime::watch::WatchReceiver as _;
@@ -46,7 +47,14 @@ pub enum RaftGroupError {
     OutcomeUnknown,
     /// This replica has stopped: it was shut down, or its storage failed.
     #[error("this replica has stopped: {0}")]
-    Stopped(String),
+    Stopped(#[source] Cause),
+}
+
+impl RaftGroupError {
+    /// A state machine's reply that does not fit the command, which is a bug.
+    pub fn unexpected_reply(machine: &str, reply: impl std::fmt::Display) -> Self {
+        stopped(format!("the {machine} answered {reply}"))
+    }
 }
 
 /// A replica and the node it lives on.
@@ -152,7 +160,7 @@ impl Proposed {
             }
             Ok(Err(ClientWriteError::ForwardToLeader(forward))) => Err(error_of(forward)),
             Ok(Err(ClientWriteError::LogEntryDiscarded(_))) => Err(RaftGroupError::OutcomeUnknown),
-            Ok(Err(other)) => Err(RaftGroupError::Stopped(other.to_string())),
+            Ok(Err(other)) => Err(stopped(other)),
             // The Raft core has stopped, so it is unknown whether the entry reached a majority.
             Err(_) => Err(RaftGroupError::OutcomeUnknown),
         }
@@ -173,8 +181,10 @@ pub(super) fn error_of(forward: ForwardToLeader<Types>) -> RaftGroupError {
     }
 }
 
-pub(super) fn stopped(error: impl std::fmt::Display) -> RaftGroupError {
-    RaftGroupError::Stopped(error.to_string())
+pub(super) fn stopped(
+    error: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+) -> RaftGroupError {
+    RaftGroupError::Stopped(Cause::new(error))
 }
 
 impl RaftGroup {

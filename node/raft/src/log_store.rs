@@ -29,6 +29,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use node_core::cause::Cause;
 use node_core::ids::GroupId;
 #[cfg(quipu_zoo)]
 use node_core::zoo::{self, Bug};
@@ -340,7 +341,7 @@ impl GroupLog {
         let write_state = self.write_state();
         if write_state.closed {
             drop(write_state);
-            let reason = format!("the log of {} is closed", self.group);
+            let reason = Cause::new(format!("the log of {} is closed", self.group));
             (request.done)(Err(StorageError::Stopped { reason }));
         } else {
             self.writer.submit(request);

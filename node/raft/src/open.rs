@@ -9,7 +9,7 @@ use openraft::SnapshotPolicy;
 use uuid::Uuid;
 
 use super::commit_notices::CommitNotices;
-use super::group::{GroupParts, RaftGroup, RaftGroupError};
+use super::group::{GroupParts, RaftGroup, RaftGroupError, stopped};
 use super::log_store::{EntrySource, GroupLog, LogParts};
 use super::machine::Machine;
 use super::network::Network;
@@ -48,10 +48,6 @@ pub struct GroupContext {
     pub timing: RaftTiming,
     /// The number of entries that a table group's log keeps before its snapshot.
     pub entries_kept: u64,
-}
-
-fn stopped(error: impl std::fmt::Display) -> RaftGroupError {
-    RaftGroupError::Stopped(error.to_string())
 }
 
 /// Options for [`open_log`].

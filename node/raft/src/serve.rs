@@ -37,8 +37,8 @@ pub enum ServeError {
     Unreadable(u64, String),
 }
 
-fn stopped(error: impl std::fmt::Display) -> ServeError {
-    ServeError::Raft(RaftGroupError::Stopped(error.to_string()))
+fn stopped(error: impl std::error::Error + Send + Sync + 'static) -> ServeError {
+    ServeError::Raft(super::group::stopped(error))
 }
 
 /// The semaphore permits that a request holds until its response: one per payload byte.

@@ -38,7 +38,23 @@ impl openraft::RaftTypeConfig for Types {
         = openraft::impls::InlineBatch<T>
     where
         T: OptionalSend + 'static;
-    type ErrorSource = openraft::impls::BoxedErrorSource;
+    type ErrorSource = RaftCauseError;
+}
+
+/// An error of the node inside an error of openraft. Unlike openraft's default, it omits the chain
+/// of sources, which the message already includes.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RaftCauseError(Box<str>);
+
+impl openraft::errors::ErrorSource for RaftCauseError {
+    fn from_error<E: std::error::Error + 'static>(error: &E) -> Self {
+        Self::from_string(format_args!("{}: {error}", std::any::type_name::<E>()))
+    }
+
+    fn from_string(message: impl ToString) -> Self {
+        Self(message.to_string().into())
+    }
 }
 
 type CommittedLeaderId =

@@ -101,8 +101,8 @@ impl ClusterBootstrap {
         self.cluster_node.borrow().clone()
     }
 
-    /// Whether the data directory belonged to a cluster at startup. True even before the [`ClusterNode`]
-    /// is open.
+    /// Whether the data directory belonged to a cluster at startup. True even before the
+    /// [`ClusterNode`] is open.
     pub fn resumes(&self) -> bool {
         self.resumes
     }

@@ -74,7 +74,7 @@ pub async fn finalize(
             let build = record.map_or_else(String::new, |record| record.version.build().to_owned());
             Err(LevelError::NotSupported { label, build, level })
         }
-        other => Err(RaftGroupError::Stopped(format!("the metadata answered {other:?}")).into()),
+        other => Err(RaftGroupError::unexpected_reply("metadata", format!("{other:?}")).into()),
     }
 }
 
@@ -99,7 +99,7 @@ impl ClusterNode {
 pub async fn follow(bootstrap: Arc<ClusterBootstrap>, fatal: watch::Sender<Option<String>>) {
     let mut cluster_node = bootstrap.watch();
     let Ok(cluster_node) =
-        cluster_node.wait_for(Option::is_some).await.map(|cluster_node| cluster_node.clone())
+        cluster_node.wait_for(Option::is_some).await.map(|current| current.clone())
     else {
         return;
     };

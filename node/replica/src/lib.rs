@@ -1,7 +1,8 @@
 //! The replicas of a node: partitions, the cluster metadata and the group coordinators, each a Raft
 //! group, and the tasks that keep them placed, led and repaired.
 //!
-//! - [`bootstrap`]: forms or joins a cluster, and then opens the node's [`cluster_node::ClusterNode`].
+//! - [`bootstrap`]: forms or joins a cluster, and then opens the node's
+//!   [`cluster_node::ClusterNode`].
 //! - [`cluster_node`]: owns the local replicas, reconciles them with the metadata, and coordinates
 //!   consumer groups.
 //! - [`partition`]: appends to and reads from one partition replica.

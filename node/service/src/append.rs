@@ -160,7 +160,7 @@ impl AppendRequest {
         let target = AppendTarget { cluster_node, partition, name, expect_versions };
         let rules = target.rules(self.protocol)?;
         let header = check(&batch, rules.config.max_batch_bytes)?;
-        check_codec(&target.member, header.compression)?;
+        check_codec(&target.cluster_node, header.compression)?;
         let size = Size { records: header.record_count, bytes: batch.len() };
         let log_append_time = rules.config.timestamps.log_append_time;
         // Every batch is validated, but only from this level on can its log entry say so.
@@ -263,7 +263,7 @@ impl PendingAppend {
             Ok(appended) => Ok(target.partition.complete_duplicate(appended).await),
             Err(failure) => Err(target.map_error(failure)),
         };
-        count(target.member.metrics(), &response, self.size, self.arrived);
+        count(target.cluster_node.metrics(), &response, self.size, self.arrived);
         if let (Ok(_), Some(tracked)) = (&response, &self.tracked) {
             tracked.arrival.acknowledged();
         }

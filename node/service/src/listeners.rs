@@ -24,9 +24,7 @@ impl RequestContext {
         if self.listener == 0 {
             return address;
         }
-        let Some(metadata) =
-            self.bootstrap.cluster_node().map(|cluster_node| cluster_node.metadata())
-        else {
+        let Some(metadata) = self.bootstrap.cluster_node().map(|node| node.metadata()) else {
             return address;
         };
         let node = metadata.members().find(|(_, node)| node.address.as_str() == address);

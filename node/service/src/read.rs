@@ -105,7 +105,7 @@ pub async fn find_offset(
         let FindOffset { partition, position, level } = request?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let source = Source::open_to(ctx, Operation::Describe, partition, deadline).await?;
-        let may_store = source.member.metadata().level() >= FeatureLevel::TIME_RANGES;
+        let may_store = source.cluster_node.metadata().level() >= FeatureLevel::TIME_RANGES;
         let query = OffsetQuery { position, level, deadline, search_until, may_store };
         let wait_max = search_until.saturating_duration_since(Instant::now());
         let mut memory = ctx.read_memory.reservation(wait_max);

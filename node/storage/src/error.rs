@@ -1,6 +1,9 @@
 //! `StorageError`: why a storage call failed, independent of the engine behind it.
 
+use std::io;
 use std::path::{Path, PathBuf};
+
+use node_core::cause::Cause;
 
 /// Why a storage call failed. It is `Clone` because one failed sync fails many waiting writes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -20,6 +23,8 @@ pub enum StorageError {
     Io {
         /// The operation and the system's reason.
         what: String,
+        /// The system's error. `None` from RocksDB, which reports only text, and in simulations.
+        source: Option<Cause>,
     },
     /// No space is left. From a write it is as fatal as `Io`: admission control should have
     /// rejected work before this point.
@@ -27,6 +32,8 @@ pub enum StorageError {
     Full {
         /// The operation that found no space.
         what: String,
+        /// The system's error, as for `Io`.
+        source: Option<Cause>,
     },
     /// Another process, or another part of this one, has the store open.
     #[error("{} is in use by another process; stop it or give this node its own directory",
@@ -50,7 +57,8 @@ pub enum StorageError {
     #[error("the log writer has stopped: {reason}")]
     Stopped {
         /// The failure that stopped it.
-        reason: String,
+        #[source]
+        reason: Cause,
     },
 }
 
@@ -63,12 +71,30 @@ pub(super) const ADVICE_STORE: &str = "count this disk as lost: move its directo
      with an empty one, and let the node catch up from the others as a new replica";
 
 /// Converts an I/O error on `path`. `doing` names the operation, for example "reading".
-pub(super) fn io_error(doing: &str, path: &Path, error: &std::io::Error) -> StorageError {
+pub(super) fn io_error(doing: &str, path: &Path, error: io::Error) -> StorageError {
     let what = format!("{doing} {}: {error}", path.display());
-    match error.kind() {
-        std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
-            StorageError::Full { what }
+    let kind = error.kind();
+    let source = Some(Cause::new(error));
+    match kind {
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+            StorageError::Full { what, source }
         }
-        _ => StorageError::Io { what },
+        _ => StorageError::Io { what, source },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::error::Error as _;
+
+    use super::*;
+
+    #[test]
+    fn the_error_of_the_system_is_the_source_and_is_in_the_message_once() {
+        let denied = io::Error::new(io::ErrorKind::PermissionDenied, "denied");
+        let error = io_error("opening", Path::new("/data"), denied);
+        assert_eq!(error.to_string(), "storage failed: opening /data: denied");
+        let source = error.source().and_then(|source| source.downcast_ref::<io::Error>());
+        assert_eq!(source.map(io::Error::kind), Some(io::ErrorKind::PermissionDenied));
     }
 }

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use node_core::cause::Cause;
 #[cfg(quipu_zoo)]
 use node_core::zoo::{self, Bug};
 use parking_lot::{Mutex, MutexGuard};
@@ -118,6 +119,7 @@ impl LogWriter {
             .spawn(move || futures::executor::block_on(running))
             .map_err(|error| StorageError::Io {
                 what: format!("starting the thread of the log writer: {error}"),
+                source: Some(Cause::new(error)),
             })?;
         Ok(Self { handle: Arc::new(Handle { shared, thread: Some(thread) }) })
     }
@@ -253,7 +255,7 @@ impl Shared {
     }
 
     fn stopped(&self) -> StorageError {
-        let reason = self.failure().map_or("it was closed".to_owned(), |error| error.to_string());
+        let reason = self.failure().map_or_else(|| Cause::new("it was closed"), Cause::new);
         StorageError::Stopped { reason }
     }
 
@@ -309,7 +311,7 @@ impl Shared {
     fn run_callback(&self, done: WriteDone, outcome: Result<(), StorageError>) {
         if catch_unwind(AssertUnwindSafe(|| done(outcome))).is_err() {
             self.fail(StorageError::Stopped {
-                reason: "a completion panicked, which is a bug".to_owned(),
+                reason: Cause::new("a completion panicked, which is a bug"),
             });
         }
     }
@@ -447,6 +449,9 @@ fn checked_write(
 /// of losing the thread that all writes wait for.
 fn checked(write: impl FnOnce() -> Result<(), StorageError>) -> Result<(), StorageError> {
     catch_unwind(AssertUnwindSafe(write)).unwrap_or_else(|_| {
-        Err(StorageError::Io { what: "the engine panicked during a write, a bug".to_owned() })
+        Err(StorageError::Io {
+            what: "the engine panicked during a write, a bug".to_owned(),
+            source: None,
+        })
     })
 }

@@ -164,7 +164,7 @@ impl<E: Engine, F: Fn(usize) + Send + Sync> Engine for FailingDisk<E, F> {
     fn write(&self, batch: WriteBatch, durability: Durability) -> Result<(), StorageError> {
         let number = self.writes.fetch_add(1, Ordering::SeqCst);
         if number >= self.fails_at {
-            return Err(StorageError::Io { what: "no power".to_owned() });
+            return Err(StorageError::Io { what: "no power".to_owned(), source: None });
         }
         (self.before_write)(number);
         self.engine.write(batch, if self.skips_syncs { Durability::Buffered } else { durability })

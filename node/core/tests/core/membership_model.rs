@@ -327,7 +327,8 @@ proptest! {
                 3 => {
                     let moves = state.next_moves(2, |_| true);
                     for next in moves {
-                        let outcome = apply(&mut state, &MetadataCommand::PlaceGroup(next.placement));
+                        let command = MetadataCommand::PlaceGroup(next.placement);
+                        let outcome = apply(&mut state, &command);
                         prop_assert_eq!(outcome, MetadataOutcome::Placed);
                     }
                 }

@@ -105,9 +105,7 @@ impl ClusterNode {
                 self.warn_if_full(coordinator, group, &outcome);
                 Ok(outcome)
             }
-            (other, _) => {
-                Err(RaftGroupError::Stopped(format!("the coordinator answered {other}")).into())
-            }
+            (other, _) => Err(RaftGroupError::unexpected_reply("coordinator", other).into()),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use node_core::cause::Cause;
 use node_core::codec::DecodeError;
 use node_core::ids::{GroupId, NodeAddress, NodeUuid, NodeVersion};
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState, NodeSpec};
@@ -96,7 +97,7 @@ impl ClusterNode {
         let Some(replica) = self.registry.replica(GroupId::METADATA) else {
             return Err(RaftGroupError::NotLeader { leader: None });
         };
-        let malformed = |error: DecodeError| RaftGroupError::Stopped(error.to_string());
+        let malformed = |error: DecodeError| RaftGroupError::Stopped(Cause::new(error));
         let decoded = MetadataCommand::decode(command.clone()).map_err(malformed)?;
         if let Some(refused) = self.refused_at_this_level(&decoded, deadline).await? {
             return Ok(refused);
@@ -104,7 +105,7 @@ impl ClusterNode {
         replica.activity().touch();
         match replica.raft().execute(command, deadline).await? {
             (Applied::Metadata(outcome), _) => Ok(outcome),
-            (other, _) => Err(RaftGroupError::Stopped(format!("the metadata answered {other}"))),
+            (other, _) => Err(RaftGroupError::unexpected_reply("metadata", other)),
         }
     }
 
@@ -214,7 +215,7 @@ impl ClusterNode {
                 *ids = first + 1..first + u64::from(count);
                 Ok(first)
             }
-            other => Err(RaftGroupError::Stopped(format!("the metadata answered {other:?}"))),
+            other => Err(RaftGroupError::unexpected_reply("metadata", format!("{other:?}"))),
         }
     }
 }

@@ -29,6 +29,7 @@ mod replica;
 
 use std::sync::Arc;
 
+use node_core::cause::Cause;
 use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId, NodeLabel, NodeUuid, TopicName};
 use node_core::metadata::MetadataState;
@@ -196,7 +197,7 @@ impl ClusterNode {
         let records = in_place(|| manifest::list(&*self.node_ctx.engine))?;
         for record in records {
             let local_replica = LocalReplica::of_manifest(&record).map_err(|error| {
-                OpenError::Record { group: record.group, reason: error.to_string() }
+                OpenError::Record { group: record.group, reason: Cause::new(error) }
             })?;
             // Opening may repair a damaged log from the founders.
             self.connect_to_founders(&local_replica);

@@ -135,7 +135,8 @@ impl ClusterNode {
         let Ok(metadata) = self.fresh_metadata(deadline).await else { return };
         let slots = limits::MOVES_AT_ONCE.saturating_sub(metadata.moves_under_way());
         for next in metadata.next_moves(slots, |node| self.liveness.is_alive(node)) {
-            tracing::info!(group = %next.placement.group, from = %next.from, to = %next.to, "moves");
+            let group = next.placement.group;
+            tracing::info!(%group, from = %next.from, to = %next.to, "moves");
             self.node_ctx.metrics.raft.moves_begun.inc();
             self.propose_best_effort(MetadataCommand::PlaceGroup(next.placement)).await;
         }

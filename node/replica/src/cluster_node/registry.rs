@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use node_core::cause::Cause;
 use node_core::ids::GroupId;
 use parking_lot::{Mutex, MutexGuard};
 use quipu_proto::peer::v1 as pb;
@@ -211,7 +212,7 @@ impl Registry {
         let (recorded, mut batch) = run_blocking(WorkClass::Consensus, read_manifest).await?;
         if let Some(known) = &recorded {
             let known = LocalReplica::of_manifest(known)
-                .map_err(|error| record_error(local_replica.group, &error.to_string()))?;
+                .map_err(|error| OpenError::Record { group, reason: Cause::new(error) })?;
             if known.replica == local_replica.replica {
                 return Ok(known);
             }
@@ -315,11 +316,7 @@ impl Registry {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         self.opener.groups.writer.submit(WriteRequest { batch, sync: true, done });
-        let gone = StorageError::Stopped { reason: "its writer is gone".to_owned() };
+        let gone = StorageError::Stopped { reason: Cause::new("its writer is gone") };
         receiver.await.unwrap_or(Err(gone))
     }
-}
-
-fn record_error(group: GroupId, reason: &str) -> OpenError {
-    OpenError::Record { group, reason: reason.to_owned() }
 }

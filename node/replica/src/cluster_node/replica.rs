@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+use node_core::cause::Cause;
 use node_core::groups::GroupTable;
 use node_core::ids::{Generation, GroupId};
 use node_core::metadata::MetadataState;
@@ -30,7 +31,11 @@ pub enum OpenError {
     #[error("the stored state can't be read: {0}")]
     State(#[from] io::Error),
     #[error("the record of group {group} can't be read: {reason}")]
-    Record { group: GroupId, reason: String },
+    Record {
+        group: GroupId,
+        #[source]
+        reason: Cause,
+    },
     /// The stored data is damaged, and no peer could provide a good copy.
     #[error(transparent)]
     Damaged(#[from] UnrepairedError),
@@ -198,7 +203,7 @@ impl Opener {
         let group = local_replica.group;
         let ReplicaKind::Partition { topic, number, config, .. } = local_replica.kind.clone()
         else {
-            let reason = "it is not of a partition".to_owned();
+            let reason = Cause::new("it is not of a partition");
             return Err(OpenError::Record { group, reason });
         };
         let engine = self.groups.engine.clone();

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
+use node_core::cause::Cause;
 use node_core::partition::{Append, AppendBatch, BatchIds, BatchKeys, BatchOutcome, Repeats};
 use node_core::time::{EntryTime, HybridClock};
 use node_core::zoo::{self, Bug};
@@ -107,7 +108,7 @@ pub enum AppendError {
     #[error("the batch is malformed")]
     Malformed,
     #[error("this replica has stopped: {0}")]
-    Stopped(String),
+    Stopped(#[source] Cause),
 }
 
 impl From<RaftGroupError> for AppendError {
@@ -191,7 +192,7 @@ impl Partition {
         let permit = self.context.append_bytes.clone().acquire_many_owned(bytes);
         let permit = match tokio::time::timeout_at(deadline, permit).await {
             Ok(Ok(permit)) => permit,
-            Ok(Err(_)) => return Err(AppendError::Stopped("the node is stopping".to_owned())),
+            Ok(Err(_)) => return Err(AppendError::Stopped(Cause::new("the node is stopping"))),
             Err(_) => return Err(AppendError::Overloaded),
         };
         let (sender, reply) = oneshot::channel();
@@ -199,7 +200,7 @@ impl Partition {
             QueuedAppend { append, log_append_time, deadline, reply: sender, _permit: permit };
         match tokio::time::timeout_at(deadline, self.appender.queue.send(waiting)).await {
             Ok(Ok(())) => Ok(Ticket { reply, deadline }),
-            Ok(Err(_)) => Err(AppendError::Stopped("the replica is closing".to_owned())),
+            Ok(Err(_)) => Err(AppendError::Stopped(Cause::new("the replica is closing"))),
             Err(_) => Err(AppendError::Overloaded),
         }
     }
@@ -298,7 +299,7 @@ impl Worker {
                 }
             }
         }
-        let failure = AppendError::Stopped("the replica is closing".to_owned());
+        let failure = AppendError::Stopped(Cause::new("the replica is closing"));
         while !pending.is_empty() {
             reject(pending.take(), &failure);
         }

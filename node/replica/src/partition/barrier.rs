@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::Partition;
 use super::read::BatchReadError;
 use super::read_key::KeyReadError;
+use node_core::cause::Cause;
 use node_raft::{RaftGroupError, ReplicaAddr, Role};
 use node_runtime::limits;
 
@@ -36,11 +37,15 @@ pub enum ReadError {
     #[error("the records of the key up to version {version} are gone")]
     KeyGone { version: u64 },
     #[error("the record at offset {offset} can't be taken out of its batch: {reason}")]
-    NotCopied { offset: u64, reason: String },
+    NotCopied {
+        offset: u64,
+        #[source]
+        reason: Cause,
+    },
     #[error(transparent)]
     TooCostly(#[from] quipu_cel::TooCostlyError),
     #[error("this replica has stopped: {0}")]
-    Stopped(String),
+    Stopped(#[source] Cause),
 }
 
 impl From<KeyReadError> for ReadError {

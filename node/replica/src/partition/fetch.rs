@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use node_core::cause::Cause;
 use node_core::zoo::{self, Bug};
 use tokio::time::Instant;
 
@@ -139,7 +140,7 @@ impl Partition {
                     changed = changes.changed() => match changed {
                         Ok(()) => break,
                         Err(_) => {
-                            let why = "the replica is closing".to_owned();
+                            let why = Cause::new("the replica is closing");
                             return Err(ReadError::Stopped(why));
                         }
                     },

@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use node_core::cause::Cause;
 use node_core::partition::IndexRecord;
 use node_core::zoo::{self, Bug};
 
@@ -28,13 +29,21 @@ pub enum BatchReadError {
     Index(#[from] IndexError),
     /// The entry was just deleted by retention, or is damaged beyond repair.
     #[error("entry {index} can't be read: {reason}")]
-    Entry { index: u64, reason: String },
+    Entry {
+        index: u64,
+        #[source]
+        reason: Cause,
+    },
     /// An index does not match the log.
     #[error("the record at offset {offset} can't be found: {reason}")]
     Record { offset: u64, reason: &'static str },
     /// Older releases stored batches without validating their records.
     #[error("the batch with offset {offset} is malformed: {reason}")]
-    Malformed { offset: u64, reason: String },
+    Malformed {
+        offset: u64,
+        #[source]
+        reason: quipu_batch::BatchError,
+    },
     #[error(transparent)]
     NoMemory(#[from] NoMemoryError),
     #[error("the search by time has read the log up to offset {offset}, and is not finished")]
@@ -80,7 +89,7 @@ pub struct BatchReader {
 
 impl BatchReadError {
     pub(super) fn malformed(offset: u64, error: &quipu_batch::BatchError) -> Self {
-        Self::Malformed { offset, reason: error.to_string() }
+        Self::Malformed { offset, reason: error.clone() }
     }
 }
 
@@ -212,7 +221,7 @@ impl BatchReader {
     ) -> Result<Vec<LogCommandBytes>, BatchReadError> {
         let fault = |error: std::io::Error| BatchReadError::Entry {
             index: start,
-            reason: error.to_string(),
+            reason: Cause::new(error),
         };
         let entries =
             self.log.read_commands(self.disk, start..stop, bytes_max).await.map_err(fault)?;
@@ -220,7 +229,7 @@ impl BatchReader {
         if first == Some(start) {
             Ok(entries)
         } else {
-            Err(BatchReadError::Entry { index: start, reason: "it is not in the log".to_owned() })
+            Err(BatchReadError::Entry { index: start, reason: Cause::new("it is not in the log") })
         }
     }
 
@@ -286,12 +295,12 @@ fn append_record(
     entry: &LogCommandBytes,
     Wanted { offset, end, bytes_max }: Wanted,
 ) -> Result<(), BatchReadError> {
-    let fault =
-        |reason: &str| BatchReadError::Entry { index: entry.index, reason: reason.to_owned() };
+    let fault = |reason| BatchReadError::Entry { index: entry.index, reason };
     if entry.term != record.position.term {
-        return Err(fault("its term is not the one that was applied"));
+        return Err(fault(Cause::new("its term is not the one that was applied")));
     }
-    let epoch = u32::try_from(entry.term).map_err(|_| fault("its term is beyond 2^32"))?;
+    let epoch =
+        u32::try_from(entry.term).map_err(|_| fault(Cause::new("its term is beyond 2^32")))?;
     for (base_offset, batch) in record.batches_with_offsets() {
         if base_offset + u64::from(batch.records) <= offset || base_offset >= end {
             continue;
@@ -299,17 +308,18 @@ fn append_record(
         if out.len() >= bytes_max.max(1) {
             break;
         }
-        let bytes = entry.bytes.get(batch.range()).ok_or_else(|| fault("it is cut short"))?;
+        let bytes =
+            entry.bytes.get(batch.range()).ok_or_else(|| fault(Cause::new("it is cut short")))?;
         let at = out.len();
         match record.left_out_of(batch) {
             None => out.extend_from_slice(bytes),
             Some(indexes) => {
                 let deduplicated = quipu_batch::without(entry.bytes.slice_ref(bytes), indexes);
-                out.extend_from_slice(&deduplicated.map_err(|error| fault(&error.to_string()))?);
+                out.extend_from_slice(&deduplicated.map_err(|error| fault(Cause::new(error)))?);
             }
         }
-        let copy = out.get_mut(at..).ok_or_else(|| fault("it is cut short"))?;
-        quipu_batch::BatchHeader::parse(copy).map_err(|error| fault(&error.to_string()))?;
+        let copy = out.get_mut(at..).ok_or_else(|| fault(Cause::new("it is cut short")))?;
+        quipu_batch::BatchHeader::parse(copy).map_err(|error| fault(Cause::new(error)))?;
         let within = zoo::is(Bug::OffsetsWithinEntry);
         let base_offset = if within { record.base_offset } else { base_offset };
         quipu_batch::patch(copy, base_offset, epoch & (u32::MAX >> 1));

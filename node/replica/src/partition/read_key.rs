@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use node_core::cause::Cause;
 use node_core::partition::{IndexRecord, KeyHash, KeyHead, SKIP_POINT_VERSIONS};
 use quipu_batch::{
     BATCH_BYTES_MAX, BatchBuilder, BatchError, BatchHeader, Compression, PushError, RecordView,
@@ -58,7 +59,11 @@ pub enum KeyReadError {
     #[error("the records of the key up to version {version} are gone")]
     Gone { version: u64 },
     #[error("the record at offset {offset} can't be given by key: {reason}")]
-    NotCopied { offset: u64, reason: String },
+    NotCopied {
+        offset: u64,
+        #[source]
+        reason: Cause,
+    },
     #[error(transparent)]
     Read(#[from] BatchReadError),
 }
@@ -398,12 +403,12 @@ impl Extractor {
             self.builder = BatchBuilder::new(Compression::None, BATCH_BYTES_MAX);
             pushed = self.builder.push(&record);
             pushed
-                .map_err(|error| KeyReadError::NotCopied { offset, reason: error.to_string() })?;
+                .map_err(|error| KeyReadError::NotCopied { offset, reason: Cause::new(error) })?;
             // This oversized record is the whole response.
             self.offsets.push(offset);
             return Ok(false);
         }
-        pushed.map_err(|error| KeyReadError::NotCopied { offset, reason: error.to_string() })?;
+        pushed.map_err(|error| KeyReadError::NotCopied { offset, reason: Cause::new(error) })?;
         self.offsets.extend(self.wanted.pop_front());
         self.copied_bytes += view.size_bytes();
         Ok(true)

@@ -9,6 +9,7 @@ use super::barrier::ReadError;
 use super::fetch::{FetchQuery, Fetched};
 use super::memory::Reservation;
 use super::read::BatchReadError;
+use node_core::cause::Cause;
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
@@ -64,7 +65,7 @@ impl PickedRecords {
             return Ok(false);
         }
         if bytes > limits::PICKED_BYTES_MAX {
-            let reason = format!("it has {bytes} bytes");
+            let reason = Cause::new(format!("it has {bytes} bytes"));
             return Err(ReadError::NotCopied { offset: view.offset, reason });
         }
         let leader_epoch = u64::try_from(batch.partition_leader_epoch).unwrap_or(0);

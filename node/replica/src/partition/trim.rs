@@ -38,9 +38,7 @@ impl Partition {
         self.activity.touch();
         match self.raft.execute(command, deadline).await? {
             (Applied::Trimmed(log_start), _) => Ok(log_start),
-            (other, _) => {
-                Err(RaftGroupError::Stopped(format!("the partition answered {other}")).into())
-            }
+            (other, _) => Err(RaftGroupError::unexpected_reply("partition", other).into()),
         }
     }
 

@@ -3,6 +3,8 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use node_core::cause::Cause;
+
 use crate::config::node_config::InvalidConfigError;
 use crate::config::settings::SETTINGS;
 
@@ -30,12 +32,16 @@ pub enum ConfigError {
     #[error(transparent)]
     CommandLine(#[from] clap::Error),
     #[error("config: cannot read {}: {error}", path.display())]
-    FileUnreadable { path: PathBuf, error: std::io::Error },
-    #[error("config: {} is not valid TOML: {reason}", path.display())]
+    FileUnreadable {
+        path: PathBuf,
+        #[source]
+        error: std::io::Error,
+    },
+    #[error("config: {} is not valid TOML: {}", path.display(), source.to_string().trim_end())]
     FileNotToml {
         path: PathBuf,
-        /// The parser's message, with the position.
-        reason: String,
+        /// Its message begins with the line and column, and quotes the line.
+        source: Cause,
     },
     #[error("unknown key `{key}` ({origin}); known keys: {}", known_keys())]
     UnknownKey { key: String, origin: Origin },

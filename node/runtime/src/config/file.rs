@@ -6,6 +6,8 @@ use std::path::Path;
 
 use toml::de::{DeTable, DeValue};
 
+use node_core::cause::Cause;
+
 use crate::config::error::{ConfigError, Origin};
 use crate::config::settings::setting;
 use crate::config::written::RawSetting;
@@ -34,8 +36,7 @@ fn read_bounded(path: &Path) -> io::Result<String> {
 fn parse(path: &Path, text: &str) -> Result<Vec<RawSetting>, ConfigError> {
     let table = DeTable::parse(text).map_err(|error| ConfigError::FileNotToml {
         path: path.to_owned(),
-        // The message begins with the line and column, and quotes the line.
-        reason: error.to_string().trim_end().to_owned(),
+        source: Cause::new(error),
     })?;
     let mut settings = Vec::new();
     for (key, value) in table.get_ref() {

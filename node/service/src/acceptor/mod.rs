@@ -20,6 +20,7 @@ use regex::Regex;
 use tokio::time::{Instant, timeout};
 
 use self::guarded::{ConnectionCounts, Guarded};
+use node_core::cause::Cause;
 use node_runtime::config::{NodeConfig, Security, SecurityConfig};
 use node_runtime::env::{Certified, ConnectionInfo, Listener, Network, Socket};
 use node_runtime::limits;
@@ -42,17 +43,13 @@ pub struct Acceptor {
 
 impl Acceptor {
     /// Fails if other nodes would not accept this node's certificate.
-    pub fn open(config: &NodeConfig, network: Arc<dyn Network>) -> Result<Arc<Self>, String> {
+    pub fn open(config: &NodeConfig, network: Arc<dyn Network>) -> Result<Arc<Self>, Cause> {
         let security = &config.security;
-        security.check().map_err(|error| error.to_string())?;
+        security.check().map_err(Cause::new)?;
         let acceptor = Self {
             network,
-            keyring: config
-                .tls()
-                .map(NodeKeyring::open)
-                .transpose()
-                .map_err(|error| error.to_string())?,
-            user_rule: security.user_rule().map_err(|error| error.to_string())?,
+            keyring: config.tls().map(NodeKeyring::open).transpose().map_err(Cause::new)?,
+            user_rule: security.user_rule().map_err(Cause::new)?,
             connection_counts: ConnectionCounts::new(security.connections_per_address_max),
             tls_errors: Mutex::default(),
             probed_at: Mutex::default(),

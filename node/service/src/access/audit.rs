@@ -99,8 +99,7 @@ impl RequestContext {
     pub(super) fn modifies_audit(&self, operation: Operation, resource: Resource<'_>) -> bool {
         let read_only = [Operation::Read, Operation::Describe, Operation::DescribeConfigs];
         resource == Resource::AUDIT && !read_only.contains(&operation) && {
-            let metadata =
-                self.bootstrap.cluster_node().map(|cluster_node| cluster_node.metadata());
+            let metadata = self.bootstrap.cluster_node().map(|node| node.metadata());
             let id = metadata.and_then(|metadata| Some(metadata.topics().get(&topic_name())?.id));
             id.map_or(self.security_mode() > Security::Off, |id| id == AUDIT_ID)
         }

@@ -24,12 +24,8 @@ use node_runtime::limits;
 
 /// Runs the background tasks until the future is dropped.
 pub async fn run(ctx: Arc<RequestContext>) {
-    let cluster_node = ctx
-        .bootstrap
-        .watch()
-        .wait_for(Option::is_some)
-        .await
-        .map(|cluster_node| cluster_node.clone());
+    let cluster_node =
+        ctx.bootstrap.watch().wait_for(Option::is_some).await.map(|current| current.clone());
     let Ok(Some(cluster_node)) = cluster_node else { return };
     if ctx.security_mode() == Security::Off {
         return share_usage(&ctx, &cluster_node).await;

@@ -62,11 +62,11 @@ pub async fn of_node(
         ctx.acceptor.probe(live_addresses(cluster_node))
     );
     let mut concerns = Vec::new();
-    let mut add = |trouble: &str, what: &str, advice: &str| {
+    let mut add = |kind: &str, what: &str, advice: &str| {
         let what = what.into();
         let advice = advice.into();
-        let is_warning = trouble != "open";
-        concerns.push(pb::Concern { trouble: trouble.into(), is_warning, what, advice });
+        let is_warning = kind != "open";
+        concerns.push(pb::Concern { trouble: kind.into(), is_warning, what, advice });
     };
     let open = match ctx.security_mode() {
         Security::Off | Security::Offer => Some("read, append and delete all, and act as a node"),

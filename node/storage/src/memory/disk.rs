@@ -129,7 +129,7 @@ impl Disk {
     /// Counts one step (a write or a sync), or fails if the power is gone.
     fn step(&mut self) -> Result<(), StorageError> {
         if self.plan.dies_at_step.is_some_and(|at| self.counts.steps >= at) {
-            return Err(StorageError::Io { what: "the power is gone".to_owned() });
+            return Err(StorageError::Io { what: "the power is gone".to_owned(), source: None });
         }
         self.counts.steps += 1;
         Ok(())

@@ -52,7 +52,10 @@ impl Engine for DurableView {
     }
 
     fn write(&self, _: WriteBatch, _: Durability) -> Result<(), StorageError> {
-        Err(StorageError::Io { what: "writing to a view of a disk is not supported".to_owned() })
+        Err(StorageError::Io {
+            what: "writing to a view of a disk is not supported".to_owned(),
+            source: None,
+        })
     }
 
     fn bytes_used(&self) -> Result<u64, StorageError> {

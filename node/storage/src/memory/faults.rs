@@ -186,8 +186,8 @@ impl MemoryFault {
     pub(crate) fn during(self, operation: &str) -> StorageError {
         let what = format!("{operation} failed because a simulation said so");
         match self {
-            Self::Io => StorageError::Io { what },
-            Self::Full => StorageError::Full { what },
+            Self::Io => StorageError::Io { what, source: None },
+            Self::Full => StorageError::Full { what, source: None },
         }
     }
 

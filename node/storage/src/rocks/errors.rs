@@ -29,7 +29,7 @@ pub(super) fn translate(operation: Operation, path: &Path, text: &str) -> Storag
     let what = format!("{doing} {}: {text}", path.display());
     let mentions = |words: &[&str]| words.iter().any(|word| text.contains(word));
     if mentions(&FULL) {
-        return StorageError::Full { what };
+        return StorageError::Full { what, source: None };
     }
     if operation == Operation::Open && mentions(&IN_USE) {
         return StorageError::InUse { path: path.to_owned() };
@@ -43,7 +43,7 @@ pub(super) fn translate(operation: Operation, path: &Path, text: &str) -> Storag
         (true, Operation::Open | Operation::Write) => {
             StorageError::Damaged { what, advice: ADVICE_STORE }
         }
-        (false, _) => StorageError::Io { what },
+        (false, _) => StorageError::Io { what, source: None },
     }
 }
 

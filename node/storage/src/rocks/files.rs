@@ -36,7 +36,7 @@ pub(super) enum StoreFiles {
 /// # Errors
 /// [`StorageError::Damaged`] if there are data files but no [`CURRENT_FILE`].
 pub(super) fn classify(path: &Path) -> Result<StoreFiles, StorageError> {
-    let failed = |error: io::Error| io_error("listing", path, &error);
+    let failed = |error: io::Error| io_error("listing", path, error);
     let files = match fs::read_dir(path) {
         Ok(files) => files,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoreFiles::Ordinary),

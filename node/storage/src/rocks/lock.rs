@@ -15,7 +15,7 @@ pub(super) struct DirectoryLock(File);
 
 impl DirectoryLock {
     pub(super) fn take(path: &Path) -> Result<Self, StorageError> {
-        let directory = File::open(path).map_err(|error| io_error("opening", path, &error))?;
+        let directory = File::open(path).map_err(|error| io_error("opening", path, error))?;
         match directory.try_lock() {
             Err(TryLockError::WouldBlock) => Err(StorageError::InUse { path: path.to_owned() }),
             // Where a file system can't lock directories, RocksDB's lock still holds.

@@ -87,7 +87,7 @@ impl RocksEngine {
     /// [`StorageError::InUse`] while another process has it open, and [`StorageError::Damaged`] if
     /// it does not open cleanly.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, StorageError> {
-        fs::create_dir_all(path).map_err(|error| io_error("creating", path, &error))?;
+        fs::create_dir_all(path).map_err(|error| io_error("creating", path, error))?;
         let lock = DirectoryLock::take(path)?;
         let db = Self::open_database(path, options, files::classify(path)?)?;
         let found = db.latest_sequence_number();
@@ -101,10 +101,10 @@ impl RocksEngine {
         // Sync the parent too, or a power cut could lose the directory itself.
         if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             let synced = fs::File::open(parent).and_then(|parent| parent.sync_all());
-            synced.map_err(|error| io_error("syncing", parent, &error))?;
+            synced.map_err(|error| io_error("syncing", parent, error))?;
         }
         let synced = SyncMarker::open(path, found);
-        let synced = synced.map_err(|error| io_error("noting what is synced in", path, &error))?;
+        let synced = synced.map_err(|error| io_error("noting what is synced in", path, error))?;
         let store = Arc::new(Store {
             db,
             path: path.to_owned(),
@@ -138,7 +138,7 @@ impl RocksEngine {
             // This creates a WAL file, without which RocksDB considers the store damaged.
             drop(open(false)?);
         }
-        let hidden = torn::may_hide_a_gap(path).map_err(|error| log_error(path, &error))?;
+        let hidden = torn::may_hide_a_gap(path).map_err(|error| log_error(path, error))?;
         if hidden && let LogEnd::Lost { log } = cut_off(path)? {
             return Err(StorageError::Damaged {
                 what: format!("{} lacks its end, and what follows was synced", log.display()),
@@ -260,7 +260,7 @@ impl Engine for RocksEngine {
 
     fn bytes_used(&self) -> Result<u64, StorageError> {
         let path = &self.store.path;
-        let failed = |error| io_error("listing", path, &error);
+        let failed = |error| io_error("listing", path, error);
         let mut bytes = 0;
         for file in fs::read_dir(path).map_err(failed)? {
             match file.and_then(|file| file.metadata()) {
@@ -346,7 +346,7 @@ impl Store {
 
     fn space_left(&self) -> Result<u64, StorageError> {
         let disk = rustix::fs::statvfs(&self.path)
-            .map_err(|error| io_error("asking for the space of", &self.path, &error.into()))?;
+            .map_err(|error| io_error("asking for the space of", &self.path, error.into()))?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
@@ -357,7 +357,7 @@ impl Store {
 }
 
 fn cut_off(path: &Path) -> Result<LogEnd, StorageError> {
-    let end = torn::cut_off(path).map_err(|error| log_error(path, &error))?;
+    let end = torn::cut_off(path).map_err(|error| log_error(path, error))?;
     if let LogEnd::CutOff { log, at, bytes } = &end {
         let log = log.display();
         tracing::warn!(%log, at, bytes, "cut off what a power cut left of writes never synced");
@@ -365,7 +365,7 @@ fn cut_off(path: &Path) -> Result<LogEnd, StorageError> {
     Ok(end)
 }
 
-fn log_error(path: &Path, error: &std::io::Error) -> StorageError {
+fn log_error(path: &Path, error: std::io::Error) -> StorageError {
     io_error("looking for the end of the write-ahead log in", path, error)
 }
 

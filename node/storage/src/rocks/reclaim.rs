@@ -133,7 +133,7 @@ impl Reclaimer {
                 let shared = Arc::clone(&shared);
                 move || shared.run()
             })
-            .map_err(|error| io_error("starting a thread for", &path, &error))?;
+            .map_err(|error| io_error("starting a thread for", &path, error))?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
@@ -269,7 +269,7 @@ impl Shared {
     /// The size of the WAL files that are not archived yet.
     fn log_bytes(&self) -> Result<u64, StorageError> {
         let path = &self.store.path;
-        let files = fs::read_dir(path).map_err(|error| io_error("listing", path, &error))?;
+        let files = fs::read_dir(path).map_err(|error| io_error("listing", path, error))?;
         let logs = files.flatten().filter(|file| {
             std::path::Path::new(&file.file_name())
                 .extension()
@@ -448,7 +448,7 @@ impl Shared {
                 Ok(false) => return self.read_everything(),
                 // The file had no live value and was deleted meanwhile.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
-                Err(error) => return Err(io_error("reading", &path, &error)),
+                Err(error) => return Err(io_error("reading", &path, error)),
             }
         }
         Ok(())

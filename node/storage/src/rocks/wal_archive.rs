@@ -62,7 +62,7 @@ impl ArchiveCleaner {
                 let stop = Arc::clone(&stop);
                 move || run(&store, &stop)
             })
-            .map_err(|error| io_error("starting a thread for", &path, &error))?;
+            .map_err(|error| io_error("starting a thread for", &path, error))?;
         Ok(Self { stop, thread: Some(thread) })
     }
 }

@@ -134,9 +134,9 @@ impl Directory {
     }
 
     /// Converts a read error. A missing file or an unreadable block counts as corruption.
-    fn read_error(&self, segment: Segment, error: &io::Error) -> StorageError {
+    fn read_error(&self, segment: Segment, error: io::Error) -> StorageError {
         let path = self.path_of(segment);
-        match Errno::from_io_error(error) {
+        match Errno::from_io_error(&error) {
             Some(Errno::NOENT | Errno::IO | Errno::BADMSG) => StorageError::Damaged {
                 what: format!("reading {}: {error}", path.display()),
                 advice: ADVICE_VALUE,
@@ -148,7 +148,7 @@ impl Directory {
 
 impl Files for Directory {
     fn list(&self) -> Result<Vec<Segment>, StorageError> {
-        let failed = |error| io_error("listing", &self.path, &error);
+        let failed = |error| io_error("listing", &self.path, error);
         let files = match fs::read_dir(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             files => files.map_err(failed)?,
@@ -163,12 +163,12 @@ impl Files for Directory {
 
     fn size(&self, segment: Segment) -> Result<u64, StorageError> {
         let metadata = fs::metadata(self.path_of(segment));
-        Ok(metadata.map_err(|error| self.read_error(segment, &error))?.len())
+        Ok(metadata.map_err(|error| self.read_error(segment, error))?.len())
     }
 
     fn create(&self, segment: Segment, reused: Option<Segment>) -> Result<(), StorageError> {
         let made = self.make(segment, reused);
-        made.map_err(|error| io_error("creating", &self.path_of(segment), &error))
+        made.map_err(|error| io_error("creating", &self.path_of(segment), error))
     }
 
     fn write(&self, segment: Segment, position: u64, parts: &[&[u8]]) -> Result<(), StorageError> {
@@ -179,7 +179,7 @@ impl Files for Directory {
             newest.synced = position;
         }
         assert_eq!((segment, position), (newest.segment, newest.written), "a log only grows");
-        newest.append(parts).map_err(|error| io_error("writing to", &self.path_of(segment), &error))
+        newest.append(parts).map_err(|error| io_error("writing to", &self.path_of(segment), error))
     }
 
     fn write_blocks(
@@ -196,7 +196,7 @@ impl Files for Directory {
                 .open(self.path_of(segment))
                 .and_then(|file| write(&file)),
         };
-        written.map_err(|error| io_error("writing to", &self.path_of(segment), &error))
+        written.map_err(|error| io_error("writing to", &self.path_of(segment), error))
     }
 
     fn sync(&self, segment: Segment) -> Result<(), StorageError> {
@@ -207,7 +207,7 @@ impl Files for Directory {
                 .and_then(|folder| folder.sync_all())
                 .and_then(|()| self.file(segment)?.sync_data()),
         };
-        synced.map_err(|error| io_error("syncing", &self.path_of(segment), &error))
+        synced.map_err(|error| io_error("syncing", &self.path_of(segment), error))
     }
 
     fn uncache(&self, segment: Segment) {
@@ -219,18 +219,18 @@ impl Files for Directory {
 
     fn read(&self, segment: Segment, range: Range<u64>) -> Result<Bytes, StorageError> {
         let read = self.file(segment).and_then(|file| read_at(&file, range));
-        read.map_err(|error| self.read_error(segment, &error))
+        read.map_err(|error| self.read_error(segment, error))
     }
 
     fn truncate(&self, segment: Segment, bytes: u64) -> Result<(), StorageError> {
         let path = self.path_of(segment);
         let cut = OpenOptions::new().write(true).open(&path).and_then(|file| file.set_len(bytes));
-        cut.map_err(|error| io_error("shortening", &path, &error))
+        cut.map_err(|error| io_error("shortening", &path, error))
     }
 
     fn remove(&self, segment: Segment) -> Result<(), StorageError> {
         let path = self.path_of(segment);
-        fs::remove_file(&path).map_err(|error| io_error("deleting", &path, &error))?;
+        fs::remove_file(&path).map_err(|error| io_error("deleting", &path, error))?;
         self.close(segment);
         Ok(())
     }

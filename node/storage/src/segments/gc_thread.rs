@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use node_core::cause::Cause;
+
 use super::gc::Step;
 use super::{Store, u64_of};
 use crate::StorageError;
@@ -30,7 +32,8 @@ impl GcThread {
         let (stop, stopped) = mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name("quipu-segments".to_owned());
         let thread = thread.spawn(move || run(&store, &stopped)).map_err(|error| {
-            StorageError::Io { what: format!("starting the thread of the segments: {error}") }
+            let what = format!("starting the thread of the segments: {error}");
+            StorageError::Io { what, source: Some(Cause::new(error)) }
         })?;
         Ok(Self { stop, thread: Some(thread) })
     }

@@ -4,7 +4,8 @@
 //! is running.
 
 use std::fmt::Write as _;
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use super::doublewrite::FRAMES_START;
 use super::frame::{Change, Frame, SegmentSlice};
@@ -25,17 +26,28 @@ pub struct Inspection {
     pub damaged: usize,
 }
 
+/// Why a file could not be inspected.
+#[derive(Debug, thiserror::Error)]
+pub enum InspectError {
+    #[error("{}: {source}", file.display())]
+    Unreadable { file: PathBuf, source: io::Error },
+    #[error("{}: not a segment, such as segments/000000000001.seg", file.display())]
+    NotASegment { file: PathBuf },
+    #[error(transparent)]
+    Storage(#[from] StorageError),
+}
+
 /// Reads and verifies the segment in `file`.
 ///
 /// # Errors
 /// Fails if the file can't be read or is not named like a segment.
-pub fn file(file: &Path) -> Result<Inspection, String> {
-    let refused = |reason: &dyn std::fmt::Display| format!("{}: {reason}", file.display());
-    let size = std::fs::metadata(file).map_err(|error| refused(&error))?.len();
+pub fn file(file: &Path) -> Result<Inspection, InspectError> {
+    let unreadable = |source| InspectError::Unreadable { file: file.to_owned(), source };
+    let size = std::fs::metadata(file).map_err(unreadable)?.len();
     let named = Directory::of_file(file).filter(|_| size <= FILE_BYTES_MAX);
     let (files, segment) =
-        named.ok_or_else(|| refused(&"not a segment, such as segments/000000000001.seg"))?;
-    inspect(&files, segment).map_err(|error| error.to_string())
+        named.ok_or_else(|| InspectError::NotASegment { file: file.to_owned() })?;
+    Ok(inspect(&files, segment)?)
 }
 
 pub(super) fn inspect(files: &dyn Files, segment: Segment) -> Result<Inspection, StorageError> {

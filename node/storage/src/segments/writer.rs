@@ -116,7 +116,7 @@ impl Writer {
         if batch.bytes() > WRITE_BYTES_MAX {
             let what =
                 format!("a write has {} bytes; the most is {WRITE_BYTES_MAX}", batch.bytes());
-            return Err(StorageError::Io { what });
+            return Err(StorageError::Io { what, source: None });
         }
         self.unless_failed(|writer| {
             if batch.is_empty() {

@@ -143,6 +143,7 @@ impl Indexer<'_> {
         if let Some(BatchReadError::Malformed { offset, reason }) = malformed {
             let topic = &self.partition.topic;
             let group = self.partition.group();
+            let reason = reason.to_string();
             tracing::warn!(%topic, %group, offset, reason, "a malformed batch is not indexed");
         }
         if end == from {

@@ -274,7 +274,7 @@ impl Files for MemoryFiles {
 impl Folder {
     fn step(&mut self) -> Result<(), StorageError> {
         if self.dies_at_step.is_some_and(|step| self.steps >= step) {
-            return Err(StorageError::Io { what: "the power is gone".to_owned() });
+            return Err(StorageError::Io { what: "the power is gone".to_owned(), source: None });
         }
         self.steps += 1;
         Ok(())

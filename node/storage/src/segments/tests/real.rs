@@ -103,7 +103,8 @@ fn a_write_of_more_entries_than_one_system_call_takes_is_whole() {
     assert_log(&engine, 1, 0..3_000);
     let found = inspect::file(&store.path().join("segments/000000000001.seg")).unwrap();
     assert!(found.text.ends_with("frames 1, bytes 3150112, damaged 0\n"));
-    assert!(inspect::file(&store.path().join("CURRENT")).unwrap_err().contains("not a segment"));
+    let other = inspect::file(&store.path().join("CURRENT"));
+    assert!(matches!(other, Err(inspect::InspectError::NotASegment { .. })), "{other:?}");
 }
 
 #[test]
