@@ -330,7 +330,7 @@ impl PeerLink {
         self.within(deadline, client.join(request)).await
     }
 
-    pub async fn heartbeat(
+    pub async fn node_heartbeat(
         &self,
         request: pb::BeatRequest,
         deadline: Duration,
@@ -453,8 +453,9 @@ mod tests {
         let network = Arc::new(UnreachableNetwork::default());
         let link = PeerLink::new(network.clone(), "gone:1".to_owned(), None);
         for attempt in 1..=5 {
-            let reply =
-                link.heartbeat(pb::BeatRequest::default(), limits::NODE_HEARTBEAT_TIMEOUT).await;
+            let reply = link
+                .node_heartbeat(pb::BeatRequest::default(), limits::NODE_HEARTBEAT_TIMEOUT)
+                .await;
             assert!(matches!(reply, Err(PeerError::Unreachable { .. })), "{reply:?}");
             assert_eq!(network.0.load(Ordering::Relaxed), attempt);
             tokio::time::sleep(limits::NODE_HEARTBEAT_RETRY).await;

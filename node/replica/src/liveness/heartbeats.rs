@@ -87,7 +87,7 @@ impl Liveness {
             unreachable: self.unreachable(),
             metadata_replica,
         };
-        let response = link.heartbeat(request, limits::NODE_HEARTBEAT_TIMEOUT).await;
+        let response = link.node_heartbeat(request, limits::NODE_HEARTBEAT_TIMEOUT).await;
         // A different node may have taken over the address.
         let response = response.and_then(|response| {
             if response.node_uuid == node.0.as_bytes()[..] {
