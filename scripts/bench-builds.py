@@ -1,4 +1,4 @@
-"""Compares builds in turns, and prints the table "More figures" of docs/benchmarks.md.
+"""Compares builds in turns, and prints a table with a column for each.
 
     python3 scripts/bench-builds.py target/dist OTHER/target/dist
 

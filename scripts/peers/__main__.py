@@ -168,7 +168,7 @@ def describe(arguments: argparse.Namespace) -> str:
     load = os.getloadavg()[0]
     quiet = "The machine was quiet" if load < QUIET_LOAD else "**The machine was not quiet**"
     return (
-        f"{datetime.date.today()}, Quipu of commit `{commit}`, release build. "
+        f"{datetime.date.today()}, Quipu of commit `{commit}`, profile `dist`. "
         f"Medians of {arguments.repeat} rounds: {arguments.seconds} s of each workload "
         f"({paced * arguments.seconds} s at a fixed rate) after a warm-up of {arguments.warmup} s. "
         f"{os.cpu_count()} processors ({models[0] if models else platform.machine()}), "

@@ -31,7 +31,7 @@ LABELS = {
 
 UNFAIR = [
     "NATS has no batches: in the first two workloads it appends single records, and the others "
-    "append hundreds at once. Its `fast` and `atomic` modes were no faster in trials.",
+    "append hundreds at once.",
     "Unbatched, a producer has up to 500 records in flight with NATS, 32 with Quipu. Kafka's has "
     "only 5, and is left out.",
     "Kafka's documentation advises against syncing each append. Without it, Kafka can "

@@ -1,5 +1,5 @@
 //! The metrics ("figures") that benchmarks report. `quipu bench --help` lists them, and
-//! docs/benchmarks.md describes how they are measured.
+//! docs/cli.md describes how they are measured.
 
 /// The identity of a reported metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

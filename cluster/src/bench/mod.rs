@@ -1,5 +1,5 @@
 //! `quipu bench`: measures the throughput, latency and resource use of a local or remote cluster.
-//! docs/benchmarks.md explains the figures.
+//! docs/cli.md explains the figures.
 //!
 //! - `target`: the cluster under test, by default a temporary one;
 //! - `load`, `steady`, `pace`, `chunk`, `payload`: load generation;

@@ -2,7 +2,7 @@
 //!
 //! openraft counts the sizes of its batches in sixteen histograms for each Raft group, and shows
 //! them to whoever asks for its runtime statistics; this node never does. The real ones take 27 MB
-//! of each process for their tables and 32 kB of each group, see `docs/benchmarks.md`.
+//! of each process for their tables and 32 kB of each group.
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -187,7 +187,7 @@ pub const PEER_STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// HTTP/2 window of one connection between nodes.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Size of an HTTP/2 frame that clients and nodes may send. Each frame is a system call on both
-/// sides, and the protocol's default is 16 KiB. Measured in docs/benchmarks.md.
+/// sides. With 1 KiB records, the default of 16 KiB costs the nodes a tenth more processor time.
 pub const FRAME_BYTES_MAX: u32 = 64 << 10;
 /// Raft heartbeats queued for one batched call; further ones wait in their groups.
 pub const HEARTBEATS_QUEUED_MAX: usize = 1_024;
