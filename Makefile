@@ -26,8 +26,10 @@ dist: deps ## the same with full link-time optimisation, for packages and benchm
 package: dist ## target/package: a .deb and a .tar.gz with both programs
 	bash scripts/package/build.sh $(TARGET_DIR)/dist
 
-demo: build ## start a local cluster, append, kill a node, read all back
-	$(TARGET_DIR)/release/quipu demo $(ARGS)
+# Dev builds: they compile in less than half the time, and `make test` reuses them.
+demo: deps ## start a local cluster, append, kill a node, read all back
+	cargo build --locked --workspace --bin quipud --bin quipu
+	$(TARGET_DIR)/debug/quipu demo $(ARGS)
 
 test: deps ## unit, integration and documentation tests, and a short simulation
 	@bash scripts/test-tools.sh

@@ -26,6 +26,9 @@ esac
 readonly commit
 directory=$CACHE/$RELEASE-$commit-$(uname -m)
 readonly directory binary=$directory/quipud
+# The releases have most of their dependencies in common.
+build_directory=$(realpath -m "${CARGO_TARGET_DIR:-target}")/releases
+readonly build_directory
 
 # Builds in a draft directory; a finished one appears by rename, so what exists is whole.
 build() {
@@ -37,15 +40,17 @@ build() {
   # shellcheck disable=SC2064 # the draft of now
   trap "rm -rf '$draft'" EXIT
   mkdir "$draft/source" "$draft/done"
-  git archive "$commit" | tar -x -C "$draft/source"
+  # With the present time on every file, cargo reuses no crate of another release.
+  git archive "$commit" | tar -x --touch -C "$draft/source"
   (
     cd "$draft/source"
     # Flags of the environment would replace those of its .cargo/config.toml.
-    unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_BUILD_RUSTFLAGS CARGO_TARGET_DIR
+    unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_BUILD_RUSTFLAGS
     bash scripts/deps.sh
     # Nobody debugs it, and without line tables it is a tenth of the size and quicker to build.
-    CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --bin quipud
-    cp target/debug/quipud "$draft/done/"
+    CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
+      cargo build --locked --bin quipud --target-dir "$build_directory"
+    cp "$build_directory/debug/quipud" "$draft/done/"
   ) >&2
   rm -rf "$directory"
   mv -T "$draft/done" "$directory"

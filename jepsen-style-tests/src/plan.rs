@@ -65,6 +65,9 @@ pub struct Plan {
     /// Clients that create and revoke users. If there are any, the nodes offer authentication.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub guests: u32,
+    /// A client reads each of its records on every replica, as soon as it is acknowledged.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reads_after_writes: bool,
     /// A client repeatedly creates a topic, appends to it and deletes it.
     pub churns_topics: bool,
     /// Sorted by time.
@@ -247,6 +250,10 @@ impl Plan {
             aggregates: 0,
             events: None,
             guests: 0,
+            reads_after_writes: matches!(
+                options.workload,
+                Workload::Mixed | Workload::Aggregates | Workload::Events
+            ),
             churns_topics,
             faults,
             stay_dead,

@@ -13,7 +13,9 @@ use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
 use tokio::sync::watch;
 
-use crate::checkers::{check_all, events_are_found, serves_after_healing};
+use crate::checkers::{
+    check_all, checkpoints_rebuild_replicas, events_are_found, serves_after_healing,
+};
 use crate::effects;
 use crate::history::Recorder;
 use crate::log_lines::{LogObserver, LogSubscriber};
@@ -28,7 +30,7 @@ use crate::workload::access::AccessWorkload;
 use crate::workload::events::EventWorkload;
 use crate::workload::{
     Phase, WaitGroup, Worker, aggregates, consume, groups, kafka, members, orders, produce, read,
-    storm, topics,
+    read_after_write, storm, topics,
 };
 use crate::world::World;
 
@@ -67,6 +69,12 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
     let history = simulation.recorder.history();
     let mut violations = simulation.violation_sink.take();
     violations.extend(check_all(&Observations::of(&history)));
+    for host in simulation.world.nodes().iter().filter(|host| host.is_up()) {
+        match checkpoints_rebuild_replicas::check(host.label(), host.disk()) {
+            Ok(compared) => faults.count("replicas rebuilt from checkpoints", compared),
+            Err(violation) => violations.push(violation),
+        }
+    }
     if let Some(EventWorkload { observed, .. }) = &simulation.event_workload {
         let observed = observed.borrow();
         faults.count("answers of indexes and filters", observed.results.len() as u64);
@@ -235,6 +243,10 @@ impl Simulation {
         }
         let admin = workers.new_worker(self, plan, "admin");
         all.push(orders::carry_out(admin, self.handles.orders.clone()).boxed_local());
+        if plan.reads_after_writes {
+            let worker = workers.new_worker(self, plan, "read-after-write");
+            all.push(read_after_write::run(worker).boxed_local());
+        }
         let mut hosts: Vec<Vec<_>> = (0..CLIENT_HOSTS).map(|_| Vec::new()).collect();
         for (index, task) in all.into_iter().enumerate() {
             hosts[index % CLIENT_HOSTS].push(task);

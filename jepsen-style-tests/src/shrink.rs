@@ -55,6 +55,7 @@ fn candidates(plan: &Plan) -> Vec<Plan> {
     smaller.push(Plan { versions: None, ..plan.clone() });
     smaller.push(Plan { stay_dead: [].into(), ..plan.clone() });
     smaller.push(Plan { churns_topics: false, ..plan.clone() });
+    smaller.push(Plan { reads_after_writes: false, ..plan.clone() });
     smaller.push(Plan { consumers: 0, ..plan.clone() });
     smaller.push(Plan { readers: plan.readers.min(1), ..plan.clone() });
     for index in 0..plan.producers.len() {

@@ -68,6 +68,7 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("events_are_found", &["id-twice", "event-invented", "event-left-out"]),
     ("revoked_are_out", &["revoked-served"]),
     ("replicas_agree", &["replicas-differ", "batches-differ"]),
+    ("checkpoints_rebuild_replicas", &["checkpoint-differs"]),
     ("metadata_agrees", &["metadata-differ"]),
     ("levels_are_kept", &["finalized-too-early", "refused-wrongly", "used-too-early"]),
     (
@@ -178,6 +179,10 @@ planted_bugs! {
     AccessUnconfirmed: "revoked", ["revoked_are_out"], Access("isolate-leader,partition"), false;
     EmptyDiskFounds: "consensus", ["raft_safety"], Seeds("empty-directory"), true;
     ReplacedAtOnce: "recovers", ["serves_after_healing"], Seeds("empty-directory"), true;
+    ReadJoinsRound: "linearizable", ["linearizable_reads"], Seeds("slow-link"), true;
+    SearchBeforeBarrier: "linearizable", ["linearizable_reads"], Seeds("none"), true;
+    KeyReadBeforeBarrier: "linearizable", ["linearizable_reads"], Seeds("none"), true;
+    CheckpointMissesKey: "conditional", ["checkpoints_rebuild_replicas"], Events("none"), true;
 }
 
 #[cfg(test)]

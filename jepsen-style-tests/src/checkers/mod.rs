@@ -31,6 +31,7 @@
 //! | `groups_deliver_everything` | a group receives every acknowledged record at least once |
 //! | `events_are_found` | indexes and filters return exactly the matching events |
 //! | `replicas_agree` | all replicas have the same chain hash and the same bytes |
+//! | `checkpoints_rebuild_replicas` | a replica built from a checkpoint equals the original |
 //! | `metadata_agrees` | all nodes derive the same metadata from one log |
 //! | `levels_are_kept` | a feature level is used only when all members support it |
 //! | `raft_safety` | Raft's safety properties hold inside the nodes |
@@ -41,6 +42,7 @@ pub mod appends_follow_real_time;
 pub mod applied_logs_never_fall;
 pub mod batches_are_atomic;
 pub mod bounded_reads_are_fresh;
+pub mod checkpoints_rebuild_replicas;
 pub mod conditions_hold;
 pub mod consumers_leave_nothing_out;
 pub mod differential;

@@ -5,13 +5,9 @@
 //! checkers thus apply to keys: only one append wins a version, no acknowledged event is lost, and
 //! reads are linearizable.
 
-use std::time::Duration;
-
 use quipu_client::{
-    AdminError, AppendError, AppendOptions, AppendRecord, Client, Code, ErrorCode, KeyVersion,
-    NewTopic, ReadKeyOptions,
+    AppendError, AppendOptions, AppendRecord, Client, KeyVersion, NewTopic, ReadKeyOptions,
 };
-use tokio::time::sleep;
 
 use super::{Worker, value_of};
 use crate::history::{Answer, Call};
@@ -24,13 +20,14 @@ const KEYS: u32 = 6;
 const PARTITIONS: u32 = 2;
 /// Longest pause between two calls, in milliseconds.
 const PAUSE_MS_MAX: u64 = 60;
-/// The backoff between retries.
-const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Updates aggregates until the faults end, then reads each one to its end.
 pub async fn change(mut worker: Worker) {
     let Some(client) = worker.client().await else { return };
-    if !create(&worker, &client).await {
+    let mut topic = NewTopic::new(NAME, PARTITIONS);
+    topic.configs.insert("keys".to_owned(), "indexed".to_owned());
+    topic.configs.insert("checkpoint.bytes".to_owned(), "20000".to_owned());
+    if !worker.create_topic(&client, topic).await {
         return;
     }
     let mut known = [0_u64; KEYS as usize];
@@ -52,22 +49,6 @@ pub async fn change(mut worker: Worker) {
             after = end;
         }
     }
-}
-
-/// Creates the topic. Returns whether it exists, regardless of which client created it.
-async fn create(worker: &Worker, client: &Client) -> bool {
-    while worker.is_working() {
-        let mut topic = NewTopic::new(NAME, PARTITIONS);
-        topic.configs.insert("keys".to_owned(), "indexed".to_owned());
-        topic.configs.insert("checkpoint.bytes".to_owned(), "20000".to_owned());
-        match client.admin().create_topic(topic).await {
-            Ok(_) | Err(AdminError::TopicExists { .. }) => return true,
-            // The cluster has nodes of an older release.
-            Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => return false,
-            Err(_) => sleep(RETRY_BACKOFF).await,
-        }
-    }
-    false
 }
 
 fn name_of(key: u32) -> String {

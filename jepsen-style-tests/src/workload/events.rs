@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quipu_batch::names;
 use quipu_client::{
-    AdminError, Client, CommitMode, ConsumedRecord, FetchOptions, FindOptions, Found, GroupConfig,
+    Client, CommitMode, ConsumedRecord, FetchOptions, FindOptions, Found, GroupConfig,
     GroupConsumer, NewEvent, NewTopic, ProduceRecord, ProducerConfig, ReadError, ReadLevel, Sought,
     TopicPartition,
 };
@@ -185,7 +185,7 @@ impl EventWorkload {
         });
     }
 
-    /// Connects and creates the topic. With older nodes that succeeds only after the upgrade.
+    /// Connects and creates the topic.
     async fn client(&self, worker: &mut Worker) -> Option<Client> {
         let client = worker.client().await?;
         let mut topic = NewTopic::new(TOPIC, PARTITIONS);
@@ -194,13 +194,7 @@ impl EventWorkload {
         topic.configs.insert("checkpoint.bytes".into(), self.plan.checkpoint_bytes.to_string());
         let retention = self.plan.retention_bytes.map(|bytes| bytes.to_string());
         topic.configs.extend(retention.map(|bytes| ("retention.bytes".to_owned(), bytes)));
-        while worker.is_working() {
-            match client.admin().create_topic(topic.clone()).await {
-                Ok(_) | Err(AdminError::TopicExists { .. }) => return Some(client),
-                Err(_) => sleep(RETRY_BACKOFF).await,
-            }
-        }
-        None
+        worker.create_topic(&client, topic).await.then_some(client)
     }
 }
 

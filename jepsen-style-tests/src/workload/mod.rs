@@ -14,6 +14,7 @@ pub mod members;
 pub mod orders;
 pub mod produce;
 pub mod read;
+pub mod read_after_write;
 mod send;
 pub mod storm;
 pub mod topics;
@@ -26,7 +27,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use node::env::Network;
-use quipu_client::{Client, ClientConfig, Code, Outcome};
+use quipu_client::{AdminError, Client, ClientConfig, Code, NewTopic, Outcome};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -36,8 +37,8 @@ pub use controls::{Controls, Storm};
 /// The main topic, which exists for the whole run.
 pub const TOPIC: &str = "events";
 
-/// The backoff between connection attempts.
-const CONNECT_BACKOFF: Duration = Duration::from_millis(200);
+/// The backoff between attempts to connect, or to create a topic.
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// A record's value begins with its number, padded to this many digits.
 const NUMBER_DIGITS: usize = 20;
 
@@ -99,10 +100,22 @@ impl Worker {
         while self.is_working() {
             match Client::connect(self.config.clone()).await {
                 Ok(client) => return Some(client),
-                Err(_) => sleep(CONNECT_BACKOFF).await,
+                Err(_) => sleep(RETRY_BACKOFF).await,
             }
         }
         None
+    }
+
+    /// Creates a topic unless it exists. Returns `false` if the faults end first. With nodes of an
+    /// older release, a topic with newer settings can be created only after the upgrade.
+    pub async fn create_topic(&self, client: &Client, topic: NewTopic) -> bool {
+        while self.is_working() {
+            match client.admin().create_topic(topic.clone()).await {
+                Ok(_) | Err(AdminError::TopicExists { .. }) => return true,
+                Err(_) => sleep(RETRY_BACKOFF).await,
+            }
+        }
+        false
     }
 
     /// Whether faults are still being injected.

@@ -135,6 +135,14 @@ bugs! {
         "a repeated `cluster init` gives a node on an empty directory the replica id of a founder";
     ReplacedAtOnce: "replaced-at-once",
         "a node on an empty directory replaces its former self without waiting";
+    ReadJoinsRound: "read-joins-round",
+        "a read takes the read index of a round that was in flight when the read arrived";
+    SearchBeforeBarrier: "search-before-barrier",
+        "a search of events takes the end of the log before it waits for the read index";
+    KeyReadBeforeBarrier: "key-read-before-barrier",
+        "a read of a key takes the end of the log before it waits for the read index";
+    CheckpointMissesKey: "checkpoint-misses-key",
+        "a checkpoint leaves out a key that changed only in the first record after the last one";
 }
 
 /// Whether this process has the bug.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use node_core::position::RaftPosition;
+use node_core::zoo::{self, Bug};
 use openraft::error::RaftError;
 use openraft::raft::ReadPolicy;
 use parking_lot::Mutex;
@@ -74,11 +75,15 @@ impl RoundQueue {
         let turn = self.turn.clone();
         let round = async move {
             let _turn = turn.lock().await;
+            let close = || drop(next.upgrade().and_then(|next| next.lock().take()));
             // From here on, new readers must join the next round.
-            if let Some(next) = next.upgrade() {
-                next.lock().take();
+            if !zoo::is(Bug::ReadJoinsRound) {
+                close();
             }
             let result = tokio::time::timeout(limits::READ_INDEX_TIMEOUT, request).await;
+            if zoo::is(Bug::ReadJoinsRound) {
+                close();
+            }
             result.unwrap_or(Err(RaftGroupError::NoQuorum))
         };
         // Run it as a task, or each of its steps would wake all waiting readers.

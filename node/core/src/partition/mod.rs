@@ -52,6 +52,7 @@ use crate::ids::ProducerId;
 use crate::limits::{MEMBERSHIP_BYTES_MAX, OFFSET_MAX};
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
+use crate::zoo::{self, Bug};
 
 /// The replicated state of one partition after its applied entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -374,7 +375,8 @@ impl PartitionState {
         // The newest checkpoint is never thinned out, so every replica has the same one.
         let changed_since =
             self.checkpoint_list.checkpoints.last().map_or(0, |last| last.next_offset);
-        let keys_changed = self.keys.changed_since(changed_since);
+        let skipped = u64::from(zoo::is(Bug::CheckpointMissesKey) && changed_since > 0);
+        let keys_changed = self.keys.changed_since(changed_since + skipped);
         let removed = self.checkpoint_list.push(summary, self.log_start);
         (Some(Checkpoint { summary, state_bytes, keys_changed }), removed)
     }

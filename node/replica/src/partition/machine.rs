@@ -144,6 +144,11 @@ impl PartitionMachine {
         Ok((machine, shared))
     }
 
+    /// The state after the last applied entry.
+    pub fn state(&self) -> &PartitionState {
+        &self.state
+    }
+
     fn record_effects(&mut self, applied: Effects) {
         let group = self.group;
         let changed = &mut self.changed;

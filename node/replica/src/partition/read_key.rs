@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use node_core::cause::Cause;
 use node_core::partition::{IndexRecord, KeyHash, KeyHead, SKIP_POINT_VERSIONS};
+use node_core::zoo::{self, Bug};
 use quipu_batch::{
     BATCH_BYTES_MAX, BatchBuilder, BatchError, BatchHeader, Compression, PushError, RecordView,
     Records,
@@ -82,10 +83,11 @@ impl Partition {
         query: KeyQuery,
         memory: &mut Reservation,
     ) -> Result<KeyRead, ReadError> {
+        let mut early = zoo::is(Bug::KeyReadBeforeBarrier).then(|| self.view());
         let staleness = self.barrier(query.level, query.deadline).await?;
         loop {
             // Take the view BEFORE the key lookup, so that the lookup covers all of it.
-            let view = self.view();
+            let view = early.take().unwrap_or_else(|| self.view());
             let read = self.read_key_in(&view, &query, memory).await;
             memory.resize(read.as_ref().map_or(0, |(.., record_set)| record_set.len()));
             if let Err(KeyReadError::Read(_)) = &read

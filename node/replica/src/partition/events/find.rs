@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use node_core::event_index::{Posting, Role, Run};
+use node_core::zoo::{self, Bug};
 use quipu_batch::{Envelope, RecordView};
 use tokio::time::{Instant, timeout_at};
 
@@ -65,9 +66,10 @@ impl Partition {
         query: &FindQuery,
         memory: &mut Reservation,
     ) -> Result<Found, ReadError> {
+        let early = zoo::is(Bug::SearchBeforeBarrier).then(|| self.view());
         self.barrier(query.level, query.deadline).await?;
         let index = &self.shared.events;
-        let high_watermark = self.view().high_watermark;
+        let high_watermark = early.unwrap_or_else(|| self.view()).high_watermark;
         let mut end = index.end.subscribe();
         if *end.borrow() < high_watermark && Instant::now() < query.wait_until {
             index.demand.send_modify(|demand| demand.end = demand.end.max(high_watermark));

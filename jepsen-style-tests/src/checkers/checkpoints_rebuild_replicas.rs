@@ -1,0 +1,150 @@
+//! Checks that a replica built from any checkpoint equals one that applied every entry.
+//!
+//! Clients notice a wrong checkpoint only if a replica is built from exactly that one, and only
+//! until later entries overwrite the wrong part. So after a run, this check makes a snapshot of
+//! each checkpoint on each disk, installs it on an empty disk, and compares the states right there.
+//! It uses the node's own state machine for all of that.
+
+use std::sync::Arc;
+
+use anyhow::{Context as _, ensure};
+use node::probe::{self, PartitionMachine, StateMachine as _};
+use node::storage::entry::{self, EntryKind};
+use node::storage::memory::MemoryEngine;
+use node::storage::{Durability, Engine as _, Space, keys};
+use node_core::ids::GroupId;
+use node_core::partition::{
+    AdvanceStart, CheckpointLimits, CheckpointSummary, LogCommand, PartitionState,
+};
+use node_core::position::RaftPosition;
+use node_core::time::EntryTime;
+
+use crate::violation::Violation;
+
+/// Checks every partition on a node's disk. Returns the number of checkpoints that it compared.
+pub fn check(node: u64, disk: &MemoryEngine) -> Result<u64, Violation> {
+    // Damage that nobody has read yet is not repaired, and would stop the replay.
+    if !disk.damaged_keys().is_empty() {
+        return Ok(0);
+    }
+    let disk = disk.duplicate();
+    disk.forget_faults();
+    disk.set_capacity(None);
+    let mut compared = 0;
+    for replica in probe::replicas(&disk).unwrap_or_default() {
+        let group = GroupId(replica.group);
+        if group >= GroupId::PARTITION_FIRST {
+            compared += check_partition(&disk, group).map_err(|error| Violation::Other {
+                kind: "checkpoint-differs",
+                what: format!("group {group} on node {node}: {error:#}"),
+            })?;
+        }
+    }
+    Ok(compared)
+}
+
+fn check_partition(disk: &MemoryEngine, group: GroupId) -> anyhow::Result<u64> {
+    let mut original = Replica::open(disk.clone(), group, CheckpointLimits::default())?;
+    let stored = original.machine.state().clone();
+    let Some(applied) = stored.applied() else { return Ok(0) };
+    // A follower can apply entries before its own disk has them.
+    if disk.get(Space::Log, &keys::log_entry(group, applied.index))?.is_none() {
+        return Ok(0);
+    }
+    let limits = stored.checkpoint_limits();
+    let mut replayed = Replica::open(MemoryEngine::new(), group, limits)?;
+    for checkpoint in stored.checkpoints() {
+        let position = checkpoint.position;
+        let rebuilt = original.rebuild_from(checkpoint)?;
+        // The entries up to the checkpoint at the log start are deleted.
+        if stored.start_checkpoint() != Some(*checkpoint) {
+            replayed.replay(disk, position.index)?;
+            compare(replayed.machine.state(), rebuilt.machine.state())
+                .with_context(|| format!("a replica built from the checkpoint at {position}"))?;
+        }
+        replayed = rebuilt;
+    }
+    replayed.replay(disk, applied.index)?;
+    compare(&stored, replayed.machine.state())
+        .with_context(|| format!("a replica that applied the log again, up to {applied},"))?;
+    Ok(stored.checkpoints().len() as u64)
+}
+
+/// Compares two states after moving both log starts to the latest checkpoint.
+fn compare(expected: &PartitionState, actual: &PartitionState) -> anyhow::Result<()> {
+    let advance = advance_to(expected.checkpoints().last());
+    let [expected, actual] = [expected, actual].map(|state| {
+        let mut state = state.clone();
+        state.apply_advance_start(next_position(&state), &advance);
+        state
+    });
+    ensure!(expected.chain_hash() == actual.chain_hash(), "has another chain hash");
+    ensure!(expected.keys() == actual.keys(), "has other versions of keys");
+    ensure!(expected.event_id_count() == actual.event_id_count(), "has other event ids");
+    ensure!(expected.producer_ids().eq(actual.producer_ids()), "has other producers");
+    ensure!(expected == actual, "has another state");
+    Ok(())
+}
+
+/// The command that moves the log start to a checkpoint, and changes nothing else.
+fn advance_to(checkpoint: Option<&CheckpointSummary>) -> AdvanceStart {
+    let checkpoint_index = checkpoint.map_or(0, |checkpoint| checkpoint.position.index);
+    AdvanceStart { time: EntryTime::default(), checkpoint_index }
+}
+
+fn next_position(state: &PartitionState) -> RaftPosition {
+    let first = RaftPosition { term: 0, index: 0 };
+    state.applied().map_or(first, |at| RaftPosition { index: at.index + 1, ..at })
+}
+
+/// A partition's state machine and its disk, without Raft.
+struct Replica {
+    group: GroupId,
+    disk: MemoryEngine,
+    machine: PartitionMachine,
+}
+
+impl Replica {
+    fn open(disk: MemoryEngine, group: GroupId, limits: CheckpointLimits) -> anyhow::Result<Self> {
+        let (machine, _) = PartitionMachine::open(group, Arc::new(disk.clone()), limits)?;
+        Ok(Self { group, disk, machine })
+    }
+
+    /// Moves this replica's log start to `checkpoint`, as retention would. Returns a new replica
+    /// that has installed the snapshot there, and has restarted since.
+    fn rebuild_from(&mut self, checkpoint: &CheckpointSummary) -> anyhow::Result<Self> {
+        let command = LogCommand::AdvanceStart(advance_to(Some(checkpoint))).encode();
+        self.machine.apply_command(next_position(self.machine.state()), command)?;
+        let applied = self.machine.take_rows().context("an entry changed no row")?;
+        self.disk.write(applied.rows, Durability::Synced)?;
+        let (snapshot, rows) = self.machine.snapshot()?.context("a checkpoint has no snapshot")?;
+        self.disk.write(rows, Durability::Synced)?;
+
+        let limits = self.machine.state().checkpoint_limits();
+        let mut new = Self::open(MemoryEngine::new(), self.group, limits)?;
+        new.disk.write(new.machine.install(snapshot.data)?, Durability::Synced)?;
+        let restarted = Self::open(new.disk, self.group, limits)?;
+        ensure!(
+            restarted.machine.state() == new.machine.state(),
+            "a restart changes a replica built from the checkpoint at {}",
+            checkpoint.position
+        );
+        Ok(restarted)
+    }
+
+    /// Applies the entries on `log` that follow this replica's state, up to `index_last`.
+    fn replay(&mut self, log: &MemoryEngine, index_last: u64) -> anyhow::Result<()> {
+        for index in next_position(self.machine.state()).index..=index_last {
+            let value = log.get(Space::Log, &keys::log_entry(self.group, index))?;
+            let value = value.with_context(|| format!("the applied entry {index} is missing"))?;
+            let entry = entry::decode(self.group, index, value)?;
+            let at = RaftPosition { term: entry.term, index };
+            match entry.kind {
+                EntryKind::Blank => self.machine.apply_blank(at),
+                EntryKind::Membership => self.machine.apply_membership(at, entry.payload),
+                EntryKind::Command => drop(self.machine.apply_command(at, entry.payload)?),
+            }
+        }
+        Ok(())
+    }
+}
