@@ -1,8 +1,8 @@
 //! Checks that the commands in README.md and under `docs` work and print what the pages show.
 //!
 //! The first word after a code fence is the language. `sh` and `console` blocks run in one shared
-//! directory with one local cluster, unless a second word, which is not rendered, names a
-//! requirement:
+//! directory, page after page and with nothing reset in between, unless a second word, which is not
+//! rendered, names a requirement:
 //!
 //! - `0.1` or `secure`: the block runs against a cluster of that release, or with TLS;
 //! - `build` (the source tree and minutes of time), `hosts` (several machines) or `containers`: the
@@ -15,6 +15,7 @@ mod blocks;
 mod rust;
 mod sandbox;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Command, Output};
 
@@ -40,17 +41,15 @@ fn all_blocks() -> Vec<Block> {
 
 #[test]
 fn the_commands_on_pages_work_and_print_what_is_shown() {
-    let mut sandbox = Sandbox::new(None);
-    let mut wrong = Vec::new();
-    for page in blocks::pages() {
-        let blocks = blocks::blocks(&page, &blocks::text(&page));
-        let run = blocks.iter().filter(|block| block.is_shell() && block.needs.is_empty());
-        wrong.extend(run.filter_map(|block| sandbox.try_block(block).err()));
-        sandbox.delete_topics();
-    }
-    sandbox.succeed("quipu topic create orders --set keys=indexed");
+    let sandbox = Sandbox::new(None);
+    run_marked(&sandbox, "");
+
+    // The README's search and its Rust example are not disturbed by the other pages.
+    sandbox.succeed("quipu cluster up");
+    let found = sandbox.succeed("quipu get 13b17c6a-4a4b-5c72-af24-415fea12ec96 -o json");
+    assert_eq!(found.lines().count(), 1, "{found}");
     rust::run(sandbox.base_port);
-    assert_eq!(sandbox.succeed("quipu read orders -f %s"), "shipped");
+    assert_eq!(sandbox.succeed("quipu read orders -f %s,"), "placed,paid,shipped,");
 
     // Run the five commands that a bare `quipu` suggests.
     sandbox.succeed("quipu topic rm orders --yes");
@@ -61,22 +60,47 @@ fn the_commands_on_pages_work_and_print_what_is_shown() {
     let steps = steps.into_iter().filter_map(|line| line.split("  ").next());
     let printed = sandbox.succeed(&steps.collect::<Vec<&str>>().join("\n"));
     assert!(printed.ends_with("orders/0:0 o-1 placed\n"), "{printed}");
-    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+/// The test above runs the pages in one order. These two rules make the other orders work.
+#[test]
+fn each_page_starts_the_cluster_and_creates_topics_of_its_own() {
+    let mut topics = BTreeSet::new();
+    for page in blocks::pages() {
+        let blocks = blocks::blocks(&page, &blocks::text(&page));
+        let run = blocks.iter().filter(|block| block.is_shell() && block.needs.is_empty());
+        let mut is_up = false;
+        for command in run.flat_map(Block::commands) {
+            match Vec::from_iter(command.iter().map(String::as_str))[..] {
+                ["quipu", "demo", ..] => {}
+                ["quipu", "cluster", "up", ..] => is_up = true,
+                ["quipu", ..] if !is_up => panic!("{page}: no `cluster up` before {command:?}"),
+                ["quipu", "topic", "create", topic, ..] => {
+                    assert!(topics.insert(topic.to_owned()), "{page}: another page has {topic}");
+                }
+                _ => {}
+            }
+        }
+    }
+    assert!(topics.contains("flights"), "{topics:?}");
 }
 
 #[test]
 fn an_upgrade_from_the_release_before_is_as_its_page_shows_it() {
-    run_marked(Sandbox::new(Some(OLD)), OLD);
+    let sandbox = Sandbox::new(Some(OLD));
+    sandbox.succeed("quipu cluster up");
+    run_marked(&sandbox, OLD);
 }
 
 #[test]
 fn a_secure_cluster_is_as_its_page_shows_it() {
-    run_marked(Sandbox::new(None), SECURE);
+    run_marked(&Sandbox::new(None), SECURE);
 }
 
-fn run_marked(mut sandbox: Sandbox, mark: &str) {
+fn run_marked(sandbox: &Sandbox, mark: &str) {
     let blocks = all_blocks();
-    let run: Vec<&Block> = blocks.iter().filter(|block| block.needs == mark).collect();
+    let run: Vec<&Block> =
+        blocks.iter().filter(|block| block.is_shell() && block.needs == mark).collect();
     assert!(!run.is_empty());
     let wrong: Vec<String> =
         run.iter().filter_map(|block| sandbox.try_block(block).err()).collect();

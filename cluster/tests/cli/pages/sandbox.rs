@@ -19,15 +19,13 @@ pub(crate) struct Sandbox {
     folder: tempfile::TempDir,
     /// The first port of the local cluster, in place of the 9400 of the pages.
     pub(crate) base_port: u16,
-    /// Commands may have left topics behind.
-    is_used: bool,
 }
 
 impl Sandbox {
     /// With `release`, the cluster's nodes emulate that older release.
     pub(crate) fn new(release: Option<&str>) -> Sandbox {
         let folder = tempfile::tempdir().unwrap();
-        let sandbox = Sandbox { base_port: free_ports(), is_used: false, folder };
+        let sandbox = Sandbox { base_port: free_ports(), folder };
         let commands = sandbox.folder.path().join("bin");
         fs::create_dir(&commands).unwrap();
         symlink(built("quipud"), commands.join("quipud")).unwrap();
@@ -70,12 +68,8 @@ impl Sandbox {
         String::from_utf8(ran.stdout).unwrap()
     }
 
-    /// Runs a block and checks its output. Starts the cluster first, unless the block does.
-    pub(crate) fn try_block(&mut self, block: &Block) -> Result<(), String> {
-        if block.text.contains("quipu ") && !block.text.contains("quipu cluster up") {
-            self.succeed("quipu cluster up");
-        }
-        self.is_used |= block.text.contains("quipu ");
+    /// Runs a block and checks its output.
+    pub(crate) fn try_block(&self, block: &Block) -> Result<(), String> {
         let steps = block.steps();
         let commands: Vec<&str> = steps.iter().map(|step| step.command.as_str()).collect();
         let ran = self.run(&commands.join(&format!("\necho '{MARK}'\n")));
@@ -93,16 +87,6 @@ impl Sandbox {
             }
         }
         Ok(())
-    }
-
-    /// Deletes all topics, so that the next page can create its own. All nodes run afterwards.
-    pub(crate) fn delete_topics(&mut self) {
-        if std::mem::take(&mut self.is_used) {
-            let names = "quipu topic ls -o json | sed 's/.*\"topic\":\"\\([^\"]*\\)\".*/\\1/'";
-            self.succeed(&format!(
-                "quipu cluster up; for name in $({names}); do quipu topic rm $name --yes; done"
-            ));
-        }
     }
 }
 
