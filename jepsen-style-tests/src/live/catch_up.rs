@@ -395,7 +395,7 @@ impl CatchUpTest<'_> {
 
     async fn process_metrics(&self, node: u64) -> anyhow::Result<ProcessMetrics> {
         let metrics = self.cluster.metrics(node).await?;
-        let pid = self.cluster.node(node).pid().context("the node is down")?;
+        let pid = self.cluster.node(node).process.pid().context("the node is down")?;
         Ok(ProcessMetrics {
             snapshots: metrics.get("quipu_snapshots_installed_total")?,
             snapshot_bytes: metrics.get("quipu_snapshots_installed_bytes_total")?,

@@ -6,11 +6,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, ensure};
 use local_nodes::health::{admin_at, problems_at};
 use local_nodes::{http, ports};
 use quipu_client::{Client, ClientConfig};
-use tokio::time::{Instant, sleep};
+use rustix::process::Signal;
+use tokio::time::Instant;
 
 use crate::live::node::{LiveNode, Program};
 use crate::violation::Violation;
@@ -20,9 +21,6 @@ const READY_WITHIN: Duration = Duration::from_secs(60);
 
 /// Once all nodes are ready, every group must have a leader within this time.
 const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
-
-/// The interval between readiness checks.
-const POLL: Duration = Duration::from_millis(20);
 
 /// Three or more nodes on this machine. Dropping it kills them.
 #[derive(Debug)]
@@ -52,24 +50,16 @@ impl LiveCluster {
         Ok(cluster)
     }
 
-    async fn form(&mut self) -> anyhow::Result<()> {
-        let deadline = Instant::now() + READY_WITHIN;
-        let addresses = self.addresses();
-        loop {
-            let formed = match admin_at(&addresses[0]).await {
-                Ok(admin) => admin.init_cluster(&addresses).await.map_err(Into::into),
-                Err(error) => Err(error),
-            };
-            let Err(error) = formed else { return Ok(()) };
-            self.collect_exits();
-            if let Some(stopped) = self.stopped.first() {
-                bail!("the cluster can't be formed: {stopped}");
-            }
-            if Instant::now() >= deadline {
-                return Err(error.context("the cluster can't be formed"));
-            }
-            sleep(POLL).await;
+    async fn form(&self) -> anyhow::Result<()> {
+        for node in &self.nodes {
+            let listens =
+                node.process.wait_until(READY_WITHIN, async || admin_at(&node.address).await);
+            listens.await.with_context(|| format!("node {} does not answer", node.id))?;
         }
+        let addresses = self.addresses();
+        let init = async || Ok(admin_at(&addresses[0]).await?.init_cluster(&addresses).await?);
+        let formed = self.nodes[0].process.wait_until(READY_WITHIN, init).await;
+        formed.map(drop).context("the cluster can't be formed")
     }
 
     pub(super) fn ids(&self) -> Vec<u64> {
@@ -115,12 +105,13 @@ impl LiveCluster {
         meanwhile: impl FnOnce() -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         self.collect_exits();
-        for id in ids.iter().filter(|id| self.node(**id).is_up()).copied().collect::<Vec<_>>() {
-            self.node_mut(id).kill()?;
+        let up = Vec::from_iter(ids.iter().filter(|id| self.node(**id).process.is_up()));
+        for id in &up {
+            self.node(**id).process.signal(Signal::KILL)?;
         }
         meanwhile()?;
-        for id in ids {
-            self.node_mut(*id).reap()?;
+        for id in up {
+            self.node_mut(*id).process.reap()?;
         }
         Ok(())
     }
@@ -128,25 +119,15 @@ impl LiveCluster {
     /// Waits until a node has joined the cluster and opened its groups. Fails if the process exits
     /// or the wait times out.
     pub(super) async fn wait_ready(&mut self, id: u64) -> anyhow::Result<()> {
-        let deadline = Instant::now() + READY_WITHIN;
-        loop {
-            let answer = http::get(&self.node(id).http, "/readyz").await;
-            let why = match answer {
-                Ok((200, _)) => return Ok(()),
-                Ok((_, reason)) => reason,
-                Err(error) => format!("{error:#}"),
-            };
-            self.collect_exits();
-            let log = || self.node(id).log_end();
-            if !self.node(id).is_up() {
-                bail!("node {id} ended while starting; its log ends with:\n{}", log());
-            }
-            if Instant::now() >= deadline {
-                let seconds = READY_WITHIN.as_secs();
-                bail!("node {id} is not ready after {seconds} s: {why}; its log:\n{}", log());
-            }
-            sleep(POLL).await;
-        }
+        let node = self.node(id);
+        let ready = node.process.wait_until(READY_WITHIN, async || {
+            let (status, reason) = http::get(&node.http, "/readyz").await?;
+            ensure!(status == 200, reason);
+            Ok(())
+        });
+        let ready = ready.await;
+        self.collect_exits();
+        ready.with_context(|| format!("node {id} is not ready"))
     }
 
     /// Waits until no node reports a problem. On timeout, the error lists the problems.
@@ -155,19 +136,13 @@ impl LiveCluster {
             self.wait_ready(id).await?;
         }
         let deadline = Instant::now() + HEALTHY_WITHIN;
-        for id in self.ids() {
-            loop {
-                let problems = match problems_at(&self.node(id).address).await {
-                    Ok(problems) if problems.is_empty() => break,
-                    Ok(problems) => problems.join("; "),
-                    Err(error) => format!("{error:#}"),
-                };
-                if Instant::now() >= deadline {
-                    let seconds = HEALTHY_WITHIN.as_secs();
-                    bail!("node {id} is not healthy after {seconds} s: {problems}");
-                }
-                sleep(POLL).await;
-            }
+        for node in &self.nodes {
+            let healthy = node.process.wait_until(deadline - Instant::now(), async || {
+                let problems = problems_at(&node.address).await?;
+                ensure!(problems.is_empty(), problems.join("; "));
+                Ok(())
+            });
+            healthy.await.with_context(|| format!("node {} is not healthy", node.id))?;
         }
         Ok(())
     }
@@ -192,9 +167,11 @@ impl LiveCluster {
 
     fn collect_exits(&mut self) {
         for node in &mut self.nodes {
-            if let Some(status) = node.ended() {
+            if node.process.has_exited()
+                && let Ok(status) = node.process.reap()
+            {
                 let id = node.id;
-                let log = node.log_end();
+                let log = node.process.log_end();
                 self.stopped.push(format!("node {id}: {status}; its log ends with:\n{log}"));
             }
         }
@@ -207,7 +184,7 @@ impl LiveCluster {
         let mut violations: Vec<Violation> =
             stopped.map(|reason| Violation::NodeStopped { reason }).collect();
         for node in &self.nodes {
-            let log = node.log();
+            let log = node.process.log();
             let panics = log.lines().filter(|line| line.contains("panic: "));
             violations.extend(
                 panics
@@ -221,7 +198,7 @@ impl LiveCluster {
     pub(super) fn errors_logged(&self) -> Vec<String> {
         let mut kinds = std::collections::BTreeMap::new();
         for node in &self.nodes {
-            for line in node.log().lines() {
+            for line in node.process.log().lines() {
                 if let Some((_, text)) = line.split_once(" ERROR ") {
                     // Group lines that differ only in their numbers.
                     let kind: String = text.chars().filter(|c| !c.is_ascii_digit()).collect();

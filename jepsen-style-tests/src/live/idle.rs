@@ -65,7 +65,7 @@ impl Idle {
         for ((node, before), (_, after)) in before.iter().zip(&after) {
             let percent = (*after - *before).as_secs_f64() / seconds * 100.0;
             percent_all += percent;
-            let used = usage(cluster.node(*node).pid().unwrap_or(0))?;
+            let used = usage(cluster.node(*node).process.pid().unwrap_or(0))?;
             harness.print_line(format_args!(
                 "node {node}: {percent:.1} % of a core, {} MB resident, {} MB at most",
                 used.resident_bytes / 1_000_000,
@@ -120,6 +120,6 @@ impl Idle {
 
 fn cpu_times(cluster: &LiveCluster) -> anyhow::Result<Vec<(u64, Duration)>> {
     let nodes = cluster.ids().into_iter();
-    let time = |node| Ok((node, usage(cluster.node(node).pid().unwrap_or(0))?.cpu));
+    let time = |node| Ok((node, usage(cluster.node(node).process.pid().unwrap_or(0))?.cpu));
     nodes.map(time).collect()
 }

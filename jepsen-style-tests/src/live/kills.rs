@@ -338,7 +338,7 @@ impl<'a> KillTest<'a> {
         }
         // Read all nodes, even after a failed round.
         for id in self.cluster.ids() {
-            if !self.cluster.node(id).is_up() {
+            if !self.cluster.node(id).process.is_up() {
                 self.cluster.start_node(id)?;
                 self.cluster.wait_ready(id).await?;
             }

@@ -132,11 +132,11 @@ impl Pause {
         };
         join_all(reads(offset)).await;
 
-        cluster.node(node).signal(Signal::STOP)?;
+        cluster.node(node).process.signal(Signal::STOP)?;
         shared.recorder.fault("pause", FaultResult::Installed, format!("node {node}"));
         let stopped_at = Instant::now();
         let Some((epoch, offset)) = self.append_elsewhere(shared).await? else {
-            cluster.node(node).signal(Signal::CONT)?;
+            cluster.node(node).process.signal(Signal::CONT)?;
             return Ok(None);
         };
         let elected = stopped_at.elapsed();
@@ -146,7 +146,7 @@ impl Pause {
         let following = async {
             // The reads should be queued by then; a late one still arrives right after SIGCONT.
             sleep(Duration::from_millis(50)).await;
-            cluster.node(node).signal(Signal::CONT)?;
+            cluster.node(node).process.signal(Signal::CONT)?;
             shared.recorder.fault("pause", FaultResult::Removed, format!("node {node}"));
             let until = Instant::now() + READ_FOR;
             let mut answers = Vec::new();

@@ -7,7 +7,7 @@ use std::process::Output;
 
 use node::config::{self, Loaded, NodeConfig, Origin, SETTINGS};
 
-use crate::kit::process::quipud_command;
+use crate::kit::quipud_command;
 
 const REQUIRED: [&str; 4] = ["--node-id", "7", "--data-dir", "d"];
 

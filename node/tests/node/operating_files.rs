@@ -29,9 +29,8 @@ fn unit_value(key: &str) -> &'static str {
 fn the_unit_waits_for_a_stop_and_does_not_restart_after_a_usage_error() {
     assert!(unit_value("TimeoutStopSec").parse::<u64>().unwrap() > limits::STOP_WITHIN.as_secs());
     assert_eq!(unit_value("LimitNOFILE").parse(), Ok(limits::OPEN_FILES_MAX));
-    let mut refused = Command::new(env!("CARGO_BIN_EXE_quipud"));
-    let refused = refused.args(["--node-id", "0"]).output().unwrap().status.code().unwrap();
-    assert_eq!(unit_value("RestartPreventExitStatus").parse(), Ok(refused));
+    let refused = crate::kit::quipud_command().args(["--node-id", "0"]).output().unwrap();
+    assert_eq!(unit_value("RestartPreventExitStatus").parse(), Ok(refused.status.code().unwrap()));
     // The burst of restarts must fit into the interval, or systemd never stops restarting.
     let number = |key| unit_value(key).parse::<u64>().unwrap();
     assert!(number("RestartSec") * number("StartLimitBurst") < number("StartLimitIntervalSec"));

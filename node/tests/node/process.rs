@@ -1,22 +1,23 @@
 //! `quipud` as a child process: signals, exit codes, and the HTTP health endpoints.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, PipeReader};
 use std::net::TcpListener;
 use std::os::unix::process::ExitStatusExt;
-use std::process::{ChildStderr, Command, Stdio};
+use std::process::Command;
 
+use local_nodes::http::get;
+use local_nodes::process::NodeProcess;
 use node::config::NodeConfig;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::kit::free_port;
-use crate::kit::process::{ChildGuard, http_get, quipud_command};
+use crate::kit::{free_port, quipud_command};
 
-/// A running `quipud`, killed when the test ends.
+/// A running `quipud` whose log the test reads from a pipe.
 struct Process {
-    child: ChildGuard,
-    /// The child's standard error; `None` once the test has closed it.
-    log: Option<BufReader<ChildStderr>>,
-    _data_dir: tempfile::TempDir,
+    node: NodeProcess,
+    /// The node's standard error; `None` once the test has closed it.
+    log: Option<BufReader<PipeReader>>,
+    _folder: tempfile::TempDir,
 }
 
 impl Process {
@@ -25,18 +26,18 @@ impl Process {
     }
 
     fn start_with(http_listen: &str, more: &[&str]) -> Process {
-        let data_dir = tempfile::tempdir().unwrap();
-        let mut child = quipud_command()
+        let folder = tempfile::tempdir().unwrap();
+        let mut command = quipud_command();
+        command
             .args(["--node-id", "1", "--log-format", "json", "--http-listen", http_listen])
             .args(["--listen", &format!("127.0.0.1:{}", free_port())])
             .arg("--data-dir")
-            .arg(data_dir.path())
-            .args(more)
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let log = child.stderr.take().map(BufReader::new);
-        Process { child: ChildGuard(child), log, _data_dir: data_dir }
+            .arg(folder.path().join("data"))
+            .args(more);
+        let (reader, writer) = std::io::pipe().unwrap();
+        let mut node = NodeProcess::new(folder.path().join("stdout"));
+        node.start_with_stderr(command, writer.into()).unwrap();
+        Process { node, log: Some(BufReader::new(reader)), _folder: folder }
     }
 
     /// Reads the log up to a line that contains `text`.
@@ -62,52 +63,48 @@ impl Process {
 
     /// Waits for the process to exit.
     fn exit_code(&mut self) -> Option<i32> {
-        self.child.0.wait().unwrap().code()
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child.0), signal).unwrap();
+        self.node.reap().unwrap().code()
     }
 }
 
-#[test]
-fn a_fresh_node_is_alive_but_not_ready_and_stops_on_sigterm_with_0() {
+#[tokio::test]
+async fn a_fresh_node_is_alive_but_not_ready_and_stops_on_sigterm_with_0() {
     let mut process = Process::start("127.0.0.1:0");
     let http = process.http_address();
-    assert!(http_get(&http, "/healthz").starts_with("HTTP/1.1 200 "));
-    assert!(http_get(&http, "/readyz").starts_with("HTTP/1.1 503 "));
-    let metrics = http_get(&http, "/metrics");
+    assert_eq!(get(&http, "/healthz").await.unwrap().0, 200);
+    assert_eq!(get(&http, "/readyz").await.unwrap().0, 503);
+    let metrics = get(&http, "/metrics").await.unwrap().1;
     assert!(metrics.contains("\nquipu_build_info{"), "{metrics}");
     assert!(metrics.contains("\nprocess_cpu_seconds_total "), "{metrics}");
 
-    process.signal(Signal::TERM);
+    process.node.signal(Signal::TERM).unwrap();
     assert_eq!(process.exit_code(), Some(0));
 }
 
-#[test]
-fn a_node_whose_log_nobody_reads_any_more_lives_on() {
+#[tokio::test]
+async fn a_node_whose_log_nobody_reads_any_more_lives_on() {
     let mut process = Process::start("127.0.0.1:0");
     let http = process.http_address();
     // Close the read end of the pipe, so that every further log write fails.
     process.log = None;
-    assert!(http_get(&http, "/healthz").starts_with("HTTP/1.1 200 "));
-    process.signal(Signal::INT);
+    assert_eq!(get(&http, "/healthz").await.unwrap().0, 200);
+    process.node.signal(Signal::INT).unwrap();
     assert_eq!(process.exit_code(), Some(0));
 }
 
-#[test]
-fn ignored_signals_leave_the_node_running_and_sigquit_stops_it_gracefully() {
+#[tokio::test]
+async fn ignored_signals_leave_the_node_running_and_sigquit_stops_it_gracefully() {
     let mut process = Process::start("127.0.0.1:0");
     let http = process.http_address();
     let idle = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::PIPE, Signal::ALARM, Signal::XFSZ];
     for signal in idle {
-        process.signal(signal);
+        process.node.signal(signal).unwrap();
         if signal != Signal::PIPE {
             process.line_with("does nothing here");
         }
-        assert!(http_get(&http, "/healthz").starts_with("HTTP/1.1 200 "), "after {signal:?}");
+        assert_eq!(get(&http, "/healthz").await.unwrap().0, 200, "after {signal:?}");
     }
-    process.signal(Signal::QUIT);
+    process.node.signal(Signal::QUIT).unwrap();
     process.line_with("SIGQUIT");
     assert_eq!(process.exit_code(), Some(0));
 }
@@ -121,13 +118,13 @@ fn a_failed_start_prints_the_reason_even_with_logging_off() {
     assert_eq!(process.exit_code(), Some(1));
 }
 
-#[test]
-fn a_node_that_cannot_join_reports_why_in_its_log_and_to_probes() {
+#[tokio::test]
+async fn a_node_that_cannot_join_reports_why_in_its_log_and_to_probes() {
     let unreachable = format!("127.0.0.1:{}", free_port());
     let mut process = Process::start_with("127.0.0.1:0", &["--join", &unreachable]);
     let http = process.http_address();
     let line = process.line_with("this node is not ready");
-    for text in [&line, &http_get(&http, "/readyz")] {
+    for text in [&line, &get(&http, "/readyz").await.unwrap().1] {
         assert!(text.contains(&format!("can't join one: can't reach {unreachable}: ")), "{text}");
         assert!(text.contains("refused"), "{text}");
     }

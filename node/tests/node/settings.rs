@@ -1,19 +1,18 @@
 //! Checks that every setting takes effect, on one node that leaves none of them at its default.
 
 use std::collections::BTreeSet;
-use std::fs::{self, File};
+use std::fs;
 use std::path::Path;
-use std::process::Stdio;
 use std::time::Duration;
 
+use local_nodes::process::NodeProcess;
 use node::config::{NodeConfig, SETTINGS};
 use quipu_proto::v1::admin_client::AdminClient;
 use quipu_proto::v1::{DescribeNodesRequest, InitClusterRequest, InspectNodeRequest, NodeStatus};
 use tokio::net::TcpListener;
 use tonic::transport::Channel;
 
-use crate::kit::process::{ChildGuard, http_get, quipud_command};
-use crate::kit::{free_port, until_or_timeout};
+use crate::kit::{free_port, quipud_command, until_or_timeout};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
@@ -46,15 +45,6 @@ const SECURITY_SETTINGS: [&str; 10] = [
     "audit-retention-days",
 ];
 
-fn start(settings: &[(&str, String)], log: &Path) -> ChildGuard {
-    let mut command = quipud_command();
-    for (key, value) in settings {
-        command.arg(format!("--{key}={value}"));
-    }
-    let log = File::create(log).unwrap();
-    ChildGuard(command.stderr(Stdio::from(log)).spawn().unwrap())
-}
-
 /// The node's status, once it has registered its rack.
 async fn describe(admin: &mut AdminClient<Channel>) -> Option<NodeStatus> {
     let response = admin.describe_nodes(DescribeNodesRequest::default()).await.ok()?;
@@ -77,7 +67,6 @@ fn read_store_file(directory: &Path, file: &str) -> String {
 async fn no_setting_is_without_effect() {
     let directory = tempfile::tempdir().unwrap();
     let data = directory.path().join("data");
-    let log = directory.path().join("log");
     let seed = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = free_port();
     let http = free_port();
@@ -105,7 +94,10 @@ async fn no_setting_is_without_effect() {
         assert_ne!(default.to_string().trim_matches('"'), value, "{key} is at its default");
     }
 
-    let _process = start(&settings, &log);
+    let mut command = quipud_command();
+    command.args(settings.iter().map(|(key, value)| format!("--{key}={value}")));
+    let mut process = NodeProcess::new(directory.path().join("log"));
+    process.start(command).unwrap();
 
     let url = format!("http://127.0.0.1:{port}");
     let connected =
@@ -121,9 +113,10 @@ async fn no_setting_is_without_effect() {
     let inspected = admin.inspect_node(InspectNodeRequest::default()).await.unwrap().into_inner();
     assert_eq!(inspected.disk_reserve_bytes, 17 << 20);
 
-    let response = http_get(&format!("127.0.0.1:{http}"), "/metrics");
+    let http = format!("127.0.0.1:{http}");
+    let (_, response) = local_nodes::http::get(&http, "/metrics").await.unwrap();
     assert!(response.contains("quipu_build_info"), "{response}");
-    let log = fs::read_to_string(log).unwrap();
+    let log = process.log();
     assert!(log.lines().all(|line| line.starts_with('{')), "{log}");
     assert!(log.contains("\"DEBUG\""), "{log}");
 

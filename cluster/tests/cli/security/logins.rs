@@ -143,7 +143,7 @@ async fn a_revoked_user_is_out_on_every_node_while_the_leader_changes() {
         .change(Changes { remove_users, remove_tokens, ..Changes::default() })
         .await
         .unwrap();
-    cluster.nodes[2].kill();
+    cluster.nodes[2].process.kill();
     tokio::time::sleep(Duration::from_secs(5)).await;
     for admin in admins {
         assert!(admin.inspect().await.is_err());

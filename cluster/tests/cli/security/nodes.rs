@@ -1,18 +1,19 @@
 //! A test cluster of `quipud` processes with certificates, killed on drop.
 
-use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Command};
+use std::process::Command;
 use std::time::Duration;
 
 use local_nodes::authority::Authority;
 use local_nodes::health::{admin_with, problems_with};
+use local_nodes::process::{self, NodeProcess};
 use quipu_client::access::{Changes, NewUser, Rule, allow};
 use quipu_client::{Client, ClientConfig, ConnectOptions, NewTopic};
-use rustix::process::{Pid, Signal, kill_process};
 
 /// The password of every user. Its first word must not appear in any output.
 pub(crate) const PASSWORD: &str = "MARKED secret";
+
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
@@ -27,7 +28,7 @@ pub(crate) struct Node {
     pub(crate) kafka: String,
     pub(crate) http: String,
     has_tls: bool,
-    process: Option<Child>,
+    pub(crate) process: NodeProcess,
 }
 
 /// Polls until `poll` returns a value. Panics with `what` after a minute.
@@ -40,7 +41,7 @@ pub(crate) async fn until<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), Box::pin(found)).await.expect(what)
+    tokio::time::timeout(WAIT_MAX, Box::pin(found)).await.expect(what)
 }
 
 /// Parses allow rules such as "read topic:a, write topic:b".
@@ -69,7 +70,8 @@ impl Cluster {
         let ports = local_nodes::ports::free((3 * count).into()).unwrap();
         let nodes = Vec::from_iter(ports.chunks(3).map(|ports| {
             let [grpc, kafka, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
-            Node { grpc, kafka, http, has_tls: false, process: None }
+            let process = NodeProcess::new(folder.path().join(format!("log-{}", ports[0])));
+            Node { grpc, kafka, http, has_tls: false, process }
         }));
         let authority = Authority(folder.path().join("tls"));
         let mut cluster = Cluster { nodes, authority, variables: variables.into(), folder };
@@ -79,8 +81,8 @@ impl Cluster {
             cluster.launch(index, mode);
         }
         for node in &cluster.nodes {
-            until("a start", async || admin_with(&node.grpc, cluster.owner_at(node)).await.ok())
-                .await;
+            let connect = async || admin_with(&node.grpc, cluster.owner_at(node)).await;
+            node.process.wait_until(WAIT_MAX, connect).await.expect("a start");
         }
         let owner = cluster.client(cluster.owner_at(&cluster.nodes[0])).await;
         until("a cluster", async || owner.admin().init_cluster(&cluster.addresses()).await.ok())
@@ -103,23 +105,20 @@ impl Cluster {
              --tls-certificate tls/node-{id}.pem --tls-key tls/node-{id}.key"
         );
         let mut command =
-            Command::new(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
+            process::command(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
         command.args(arguments.split(' ')).envs(self.variables.clone()).current_dir(&self.folder);
         command
     }
 
     fn launch(&mut self, index: usize, mode: &str) {
-        let log = File::options().append(true).create(true).open(self.folder.path().join("log"));
-        let process = self.quipud(index, mode).stderr(log.unwrap()).spawn().unwrap();
-        let node = &mut self.nodes[index];
-        (node.process, node.has_tls) = (Some(process), mode != "off");
+        let command = self.quipud(index, mode);
+        self.nodes[index].process.start(command).unwrap();
+        self.nodes[index].has_tls = mode != "off";
     }
 
     /// Stops a node gracefully, restarts it, and waits until the cluster is healthy.
     pub(crate) async fn restart(&mut self, index: usize, mode: &str) {
-        let process = self.nodes[index].process.as_mut().unwrap();
-        kill_process(Pid::from_child(process), Signal::TERM).unwrap();
-        until("a stop", async || process.try_wait().unwrap()).await;
+        self.nodes[index].process.stop(WAIT_MAX).await.unwrap();
         self.launch(index, mode);
         self.healthy().await;
     }
@@ -161,20 +160,6 @@ impl Cluster {
 
     /// Returns the combined log of all nodes.
     pub(crate) fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(self.folder.path().join("log")).unwrap()).into()
-    }
-}
-
-impl Node {
-    pub(crate) fn kill(&mut self) {
-        if let Some(mut process) = self.process.take() {
-            drop((process.kill(), process.wait()));
-        }
-    }
-}
-
-impl Drop for Node {
-    fn drop(&mut self) {
-        self.kill();
+        self.nodes.iter().map(|node| node.process.log()).collect()
     }
 }

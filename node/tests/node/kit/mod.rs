@@ -7,13 +7,13 @@
 //! - [`grpc`] and [`kafka`] are clients of the two protocols.
 //! - [`network`] stalls links and isolates nodes.
 //! - [`simulated`] is a cluster on simulated disks whose nodes stop and restart.
-//! - [`process`] runs the `quipud` binary as a child process.
+//!
+//! The binary `quipud` runs as a [`local_nodes::process::NodeProcess`].
 
 pub(crate) mod direct;
 pub(crate) mod grpc;
 pub(crate) mod kafka;
 pub(crate) mod network;
-pub(crate) mod process;
 pub(crate) mod simulated;
 
 use std::io::ErrorKind;
@@ -203,6 +203,11 @@ pub(crate) async fn until_or_timeout<T>(
 ) -> T {
     let found = timeout(limit, Box::pin(until_within(limit, what, probe))).await;
     found.unwrap_or_else(|_| panic!("waited too long for {what}"))
+}
+
+/// A command for this build's `quipud` that inherits no setting from the environment.
+pub(crate) fn quipud_command() -> std::process::Command {
+    local_nodes::process::command(env!("CARGO_BIN_EXE_quipud"))
 }
 
 /// An uncompressed batch with one record for each value.
