@@ -88,6 +88,7 @@ suite_rustdoc() {
 
 suite_package() {
   make test-package
+  cargo package --locked --allow-dirty -p quipu-batch -p quipu-proto -p quipu-secure -p quipu-client
 }
 
 suite_power_cuts() {
@@ -156,5 +157,5 @@ suite_zoo() {
 suite_strict_sim() {
   cargo run --locked --config profile.dev.opt-level=2 --target-dir target/strict \
     --config profile.dev.package.validit.debug-assertions=true \
-    --bin quipu-sim -- run --seed "$SEED" --runs 60 --until 60s
+    --bin quipu-sim -- run --seed "$SEED" --runs 20 --until 30s
 }

@@ -160,6 +160,10 @@ impl Simulation {
             let tasks = futures::future::join_all(tasks).map(drop);
             self.world.add_client(&format!("client-{number}"), running_clients.track(tasks));
         }
+        if plan.reads_after_writes {
+            // A read after a write must overtake the messages between nodes to find one stale.
+            self.world.set_client_latency("client-1", Duration::from_millis(plan.latency_min_ms));
+        }
         let last_members = WaitGroup::new();
         if !plan.groups.is_empty() || !plan.kafka.groups.is_empty() {
             let last = self.last_members(plan, &mut workers);
@@ -243,13 +247,13 @@ impl Simulation {
         }
         let admin = workers.new_worker(self, plan, "admin");
         all.push(orders::carry_out(admin, self.handles.orders.clone()).boxed_local());
-        if plan.reads_after_writes {
-            let worker = workers.new_worker(self, plan, "read-after-write");
-            all.push(read_after_write::run(worker).boxed_local());
-        }
         let mut hosts: Vec<Vec<_>> = (0..CLIENT_HOSTS).map(|_| Vec::new()).collect();
         for (index, task) in all.into_iter().enumerate() {
             hosts[index % CLIENT_HOSTS].push(task);
+        }
+        if plan.reads_after_writes {
+            let worker = workers.new_worker(self, plan, "read-after-write");
+            hosts[0].push(read_after_write::run(worker).boxed_local());
         }
         hosts
     }

@@ -417,6 +417,13 @@ impl World {
         self.sim.set_link_max_message_latency(one, other, latency);
     }
 
+    /// Sets the maximum latency between a client host and every node.
+    pub fn set_client_latency(&mut self, client: &str, latency_max: Duration) {
+        for node in &self.nodes {
+            self.sim.set_link_max_message_latency(client, node.name(), latency_max);
+        }
+    }
+
     /// The wall clock of a node.
     pub fn clock(&self, label: u64) -> &SimulatedClock {
         self.nodes[self.index(label)].clock()

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use node_core::ids::{GroupId, ReplicaId};
 use openraft::SnapshotPolicy;
 use uuid::Uuid;
@@ -77,55 +78,57 @@ pub async fn open_log(
 }
 
 /// Opens a replica of a group on its log.
-pub async fn open_group(
+pub fn open_group(
     context: &GroupContext,
     group: GroupId,
     replica: ReplicaId,
     log: Arc<GroupLog>,
     state: Box<dyn StateMachine>,
-) -> Result<RaftGroup, RaftGroupError> {
-    // If the log is the data, its snapshot is at the log start, and the purge must reach it
-    // exactly.
-    let entries_kept = if state.keeps_snapshots() { context.entries_kept } else { 0 };
-    let config = config(context.timing, entries_kept)?;
-    let metrics = context.metrics.clone();
-    let installed = Box::new(move |bytes: usize| {
-        metrics.raft.snapshots_installed.inc();
-        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-        metrics.raft.snapshots_installed_bytes.inc_by(bytes);
-    });
-    let (machine, applied_end) = Machine::new(state, log.clone(), installed);
-    // Every node acts on the metadata, so its commits must reach followers without delay.
-    let notices = match group {
-        GroupId::METADATA => CommitNotices::at_once(),
-        _ => CommitNotices::new(),
-    };
-    let network = Network {
-        notices: notices.clone(),
-        cluster_id: context.cluster_id,
-        group,
-        replica,
-        peers: context.peers.clone(),
-        log: log.clone(),
-        metrics: context.metrics.clone(),
-    };
-    // This stays within openraft's lease, which is twice the minimum election timeout.
-    let quorum_fresh = limits::QUORUM_FRESH_MAX.min(context.timing.election);
-    let opened = log.clone();
-    let parts = GroupParts {
-        group,
-        replica,
-        config,
-        log,
-        machine,
-        network,
-        notices,
-        applied_end,
-        quorum_fresh,
-    };
-    let raft = RaftGroup::open(parts).await?;
-    opened.allow_repair();
-    Ok(raft)
+) -> BoxFuture<'_, Result<RaftGroup, RaftGroupError>> {
+    Box::pin(async move {
+        // If the log is the data, its snapshot is at the log start, and the purge must reach it
+        // exactly.
+        let entries_kept = if state.keeps_snapshots() { context.entries_kept } else { 0 };
+        let config = config(context.timing, entries_kept)?;
+        let metrics = context.metrics.clone();
+        let installed = Box::new(move |bytes: usize| {
+            metrics.raft.snapshots_installed.inc();
+            let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+            metrics.raft.snapshots_installed_bytes.inc_by(bytes);
+        });
+        let (machine, applied_end) = Machine::new(state, log.clone(), installed);
+        // Every node acts on the metadata, so its commits must reach followers without delay.
+        let notices = match group {
+            GroupId::METADATA => CommitNotices::at_once(),
+            _ => CommitNotices::new(),
+        };
+        let network = Network {
+            notices: notices.clone(),
+            cluster_id: context.cluster_id,
+            group,
+            replica,
+            peers: context.peers.clone(),
+            log: log.clone(),
+            metrics: context.metrics.clone(),
+        };
+        // This stays within openraft's lease, which is twice the minimum election timeout.
+        let quorum_fresh = limits::QUORUM_FRESH_MAX.min(context.timing.election);
+        let opened = log.clone();
+        let parts = GroupParts {
+            group,
+            replica,
+            config,
+            log,
+            machine,
+            network,
+            notices,
+            applied_end,
+            quorum_fresh,
+        };
+        let raft = RaftGroup::open(parts).await?;
+        opened.allow_repair();
+        Ok(raft)
+    })
 }
 
 fn config(timing: RaftTiming, entries_kept: u64) -> Result<Arc<openraft::Config>, RaftGroupError> {

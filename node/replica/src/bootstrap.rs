@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId, NodeUuid, ReplicaId};
@@ -124,12 +125,14 @@ impl ClusterBootstrap {
         Ok(())
     }
 
-    async fn become_member(&self, cluster: ClusterId) -> Result<(), BootstrapError> {
-        if self.cluster_node.borrow().is_none() {
-            let cluster_node = ClusterNode::open(self.node_ctx.clone(), cluster).await?;
-            self.cluster_node.send_replace(Some(cluster_node));
-        }
-        Ok(())
+    fn become_member(&self, cluster: ClusterId) -> BoxFuture<'_, Result<(), BootstrapError>> {
+        Box::pin(async move {
+            if self.cluster_node.borrow().is_none() {
+                let cluster_node = ClusterNode::open(self.node_ctx.clone(), cluster).await?;
+                self.cluster_node.send_replace(Some(cluster_node));
+            }
+            Ok(())
+        })
     }
 
     /// Stores the finalized feature level on disk. Fails if this build does not support it.

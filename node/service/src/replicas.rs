@@ -113,8 +113,7 @@ pub async fn place(
     name: &str,
     deadline: Instant,
 ) -> Result<(), ApiError> {
-    let proposed =
-        cluster_node.propose(MetadataCommand::PlaceGroup(placement), deadline).boxed().await;
+    let proposed = cluster_node.propose(MetadataCommand::PlaceGroup(placement), deadline).await;
     let in_time = Instant::now() < deadline;
     let what = "the new places of the replicas";
     match proposed.map_err(|failure| ApiError::of_proposal(failure, what, in_time))? {

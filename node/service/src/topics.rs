@@ -286,7 +286,7 @@ pub(super) async fn propose(
     deadline: Instant,
 ) -> Result<MetadataOutcome, ApiError> {
     loop {
-        let outcome = cluster_node.propose(command.clone(), deadline).boxed().await;
+        let outcome = cluster_node.propose(command.clone(), deadline).await;
         let may_repeat = match &outcome {
             Ok(outcome) => {
                 matches!(outcome, MetadataOutcome::NotBootstrapped | MetadataOutcome::TopicNotGone)

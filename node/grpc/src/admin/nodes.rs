@@ -126,7 +126,7 @@ async fn propose_state(
 ) -> Result<v1::NodeStatus, ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let command = MetadataCommand::SetNodeState { node, node_state };
-    let proposed = cluster_node.propose(command, deadline).boxed().await;
+    let proposed = cluster_node.propose(command, deadline).await;
     let in_time = Instant::now() < deadline;
     let outcome = proposed.map_err(|failure| ApiError::of_proposal(failure, CHANGES, in_time))?;
     let metadata = fresh(cluster_node).await?;

@@ -8,6 +8,7 @@
 
 use std::io;
 
+use futures::future::BoxFuture;
 use node_core::ids::GroupId;
 use node_core::partition::PartitionState;
 
@@ -72,31 +73,33 @@ impl GroupLog {
     }
 
     /// Fetches a damaged entry from another replica, and stores it.
-    pub(super) async fn repair(&self, index: u64) -> io::Result<Entry> {
-        self.metrics.repair.corrupt.inc();
-        let truncations = self.lock().truncations;
-        let may_repair = self.write_state().repairs;
-        let fetched = if may_repair { self.fetch_from_others(index).await? } else { None };
-        let Some(stored) = fetched else {
-            let unrepaired = UnrepairedError { group: self.group, index };
-            self.write_state().unrepaired = Some(unrepaired);
-            return Err(invalid_data(unrepaired));
-        };
-        self.write_state().unrepaired = None;
-        // If the entry was truncated or the log was closed meanwhile, the read that started earlier
-        // still gets the entry, but it is not stored.
-        if let Some(queued) = self.queue_repaired(index, &stored, truncations) {
-            match written(queued).await {
-                Err(_) if self.is_closed() => {}
-                kept => {
-                    kept?;
-                    let group = self.group;
-                    tracing::warn!(%group, index, "damaged entry repaired from another one");
-                    self.metrics.repair.repaired.inc();
+    pub(super) fn repair(&self, index: u64) -> BoxFuture<'_, io::Result<Entry>> {
+        Box::pin(async move {
+            self.metrics.repair.corrupt.inc();
+            let truncations = self.lock().truncations;
+            let may_repair = self.write_state().repairs;
+            let fetched = if may_repair { self.fetch_from_others(index).await? } else { None };
+            let Some(stored) = fetched else {
+                let unrepaired = UnrepairedError { group: self.group, index };
+                self.write_state().unrepaired = Some(unrepaired);
+                return Err(invalid_data(unrepaired));
+            };
+            self.write_state().unrepaired = None;
+            // If the entry was truncated or the log was closed meanwhile, the read that started earlier
+            // still gets the entry, but it is not stored.
+            if let Some(queued) = self.queue_repaired(index, &stored, truncations) {
+                match written(queued).await {
+                    Err(_) if self.is_closed() => {}
+                    kept => {
+                        kept?;
+                        let group = self.group;
+                        tracing::warn!(%group, index, "damaged entry repaired from another one");
+                        self.metrics.repair.repaired.inc();
+                    }
                 }
             }
-        }
-        wire::entry_from_stored(index, stored).map_err(invalid_data)
+            wire::entry_from_stored(index, stored).map_err(invalid_data)
+        })
     }
 
     async fn fetch_from_others(&self, index: u64) -> io::Result<Option<StoredEntry>> {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use node_core::cause::Cause;
 use node_core::codec::DecodeError;
 use node_core::ids::{GroupId, NodeAddress, NodeUuid, NodeVersion};
@@ -31,30 +32,34 @@ impl ClusterNode {
 
     /// Proposes a metadata command, forwarding it if another node leads. Retries until the deadline
     /// while there is no leader.
-    pub async fn propose(
+    pub fn propose(
         &self,
         command: MetadataCommand,
         deadline: Instant,
-    ) -> Result<MetadataOutcome, RaftGroupError> {
-        // Check here as well as on the leader: a leader running an older build would not.
-        if let Some(refused) = self.refused_at_this_level(&command, deadline).await? {
-            return Ok(refused);
-        }
-        let command = command.encode();
-        loop {
-            let failure = match self.propose_once(&command, deadline).await {
-                Ok(outcome) => return Ok(outcome),
-                Err(failure) => failure,
-            };
-            let may_repeat = matches!(
-                failure,
-                RaftGroupError::NotLeader { .. } | RaftGroupError::NoQuorum | RaftGroupError::Busy
-            );
-            if !may_repeat || Instant::now() + limits::READ_INDEX_RETRY >= deadline {
-                return Err(failure);
+    ) -> BoxFuture<'_, Result<MetadataOutcome, RaftGroupError>> {
+        Box::pin(async move {
+            // Check here as well as on the leader: a leader running an older build would not.
+            if let Some(refused) = self.refused_at_this_level(&command, deadline).await? {
+                return Ok(refused);
             }
-            tokio::time::sleep(limits::READ_INDEX_RETRY).await;
-        }
+            let command = command.encode();
+            loop {
+                let failure = match self.propose_once(&command, deadline).await {
+                    Ok(outcome) => return Ok(outcome),
+                    Err(failure) => failure,
+                };
+                let may_repeat = matches!(
+                    failure,
+                    RaftGroupError::NotLeader { .. }
+                        | RaftGroupError::NoQuorum
+                        | RaftGroupError::Busy
+                );
+                if !may_repeat || Instant::now() + limits::READ_INDEX_RETRY >= deadline {
+                    return Err(failure);
+                }
+                tokio::time::sleep(limits::READ_INDEX_RETRY).await;
+            }
+        })
     }
 
     async fn propose_once(

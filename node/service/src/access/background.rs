@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use node_core::access::AUDIT_ID;
 use node_core::metadata::{CreateTopic, MetadataCommand};
@@ -78,19 +79,24 @@ pub fn add_remote_usage(ctx: &RequestContext, usages: &[pb::Usage]) {
 }
 
 /// Appends a batch of audit events. This node must lead the audit topic's partition.
-pub async fn append_audit(cluster_node: Arc<ClusterNode>, batch: Bytes) -> Result<(), ApiError> {
-    let append = Append {
-        partition: TopicPartition { topic: audit::topic_name(), number: 0 },
-        batch,
-        expect_end_offset: None,
-        expect_versions: Vec::new(),
-        within: limits::ACCESS_CALL_WITHIN,
-    };
-    append::validate_and_enqueue(cluster_node, append, Instant::now())
-        .await?
-        .answer()
-        .await
-        .map(drop)
+pub fn append_audit(
+    cluster_node: Arc<ClusterNode>,
+    batch: Bytes,
+) -> BoxFuture<'static, Result<(), ApiError>> {
+    Box::pin(async move {
+        let append = Append {
+            partition: TopicPartition { topic: audit::topic_name(), number: 0 },
+            batch,
+            expect_end_offset: None,
+            expect_versions: Vec::new(),
+            within: limits::ACCESS_CALL_WITHIN,
+        };
+        append::validate_and_enqueue(cluster_node, append, Instant::now())
+            .await?
+            .answer()
+            .await
+            .map(drop)
+    })
 }
 
 /// Returns the links to the other live nodes.
