@@ -78,7 +78,7 @@ impl ClusterNode {
             if let Some(late) = self.fence_if_stale(&replica, table, &heartbeat) {
                 return HeartbeatDecision::Refused(late);
             }
-            HeartbeatDecision::of(table.handle_kafka_heartbeat(&heartbeat), || {
+            HeartbeatDecision::of(table.check_kafka_heartbeat(&heartbeat), || {
                 let topics = topic_update(&self.metadata(), &heartbeat.profile.topics);
                 GroupCommand::KafkaHeartbeat(KafkaHeartbeat { topics, ..heartbeat.clone() })
             })
