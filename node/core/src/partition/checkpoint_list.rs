@@ -185,9 +185,11 @@ mod tests {
     #[test]
     fn the_distance_between_checkpoints_stays_below_a_256th_of_their_age() {
         let checkpoint_list = checkpoint_list_of(40_000);
-        for pair in checkpoint_list.checkpoints.windows(2) {
-            let distance = pair[1].number - pair[0].number;
-            let age = 40_000 - pair[0].number;
+        let mut before = 0;
+        for kept in checkpoint_list.checkpoints.iter() {
+            let distance = kept.number - before;
+            let age = 40_000 - before;
+            before = kept.number;
             assert!(distance == 1 || distance * 256 <= age, "{distance} at the age of {age}");
         }
         assert!(

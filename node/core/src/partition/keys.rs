@@ -303,6 +303,19 @@ mod tests {
     }
 
     #[test]
+    fn an_impossible_head_does_not_fit_the_log() {
+        let fits = |version, offset_last, skip_point_last| {
+            let head = KeyHead { version, offset_last, skip_point_last };
+            KeyTable { heads: [(KeyHash::of(b"a"), head)].into() }.fits(300)
+        };
+        assert!(fits(300, 299, Some(255)));
+        assert!(!fits(1, 300, None), "a record after the end");
+        assert!(!fits(9, 7, None), "more versions than records");
+        assert!(!fits(256, 299, None), "no skip point");
+        assert!(!fits(256, 298, Some(299)), "a skip point after the newest record");
+    }
+
+    #[test]
     fn what_changed_later_replaces_what_was_before() {
         let whole = table(&[("a", 0), ("b", 1), ("a", 2), ("c", 3)]);
         let mut begun = table(&[("a", 0), ("b", 1)]);

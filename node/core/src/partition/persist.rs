@@ -473,6 +473,40 @@ mod tests {
     }
 
     #[test]
+    fn an_impossible_state_is_refused_though_its_checksum_is_right() {
+        fn first(state: &mut PartitionState) -> &mut CheckpointSummary {
+            &mut Arc::make_mut(&mut state.checkpoint_list.checkpoints)[0]
+        }
+        let changes: [fn(&mut PartitionState); 6] = [
+            |state| state.next_offset = OFFSET_MAX + 1,
+            |state| state.bytes_total = OFFSET_MAX + 1,
+            |state| first(state).number += 1,
+            |state| first(state).next_offset = OFFSET_MAX,
+            |state| first(state).bytes_total = OFFSET_MAX,
+            |state| first(state).time = EntryTime(u64::MAX),
+        ];
+        for change in changes {
+            let mut state = state();
+            change(&mut state);
+            assert!(PartitionState::from_checkpoint(state.checkpoint()).is_err(), "{state:?}");
+        }
+    }
+
+    #[test]
+    fn an_impossible_producer_row_is_refused() {
+        let decodes = |sequence_first, base_offset, epoch_records| {
+            let batches = [AcceptedBatch { sequence_first, record_count: 2, base_offset }].into();
+            let last_use = EntryTime(9);
+            let producer = Producer { epoch: ProducerEpoch(3), last_use, epoch_records, batches };
+            decode_producer(encode_producer(ProducerId(5), &producer)).is_ok()
+        };
+        assert!(decodes(SEQUENCE_MAX, OFFSET_MAX, 2));
+        assert!(!decodes(SEQUENCE_MAX + 1, 0, 2));
+        assert!(!decodes(0, OFFSET_MAX + 1, 2));
+        assert!(!decodes(0, 0, 1));
+    }
+
+    #[test]
     fn rows_that_do_not_belong_together_are_refused() {
         let state = state();
         let rows = || state.producer_ids().map(|id| state.encode_producer(id).expect("known"));

@@ -345,7 +345,10 @@ mod tests {
             log_start: 0,
         };
         let mut ahead = CheckpointsAhead::default();
+        // The interval starts when the newest checkpoint is first seen.
+        ahead.tick(&checkpoints()[..2], 60_000, secs(900));
         ahead.tick(&checkpoints(), 60_000, secs(1_000));
+        ahead.tick(&checkpoints(), 60_000, secs(1_100));
         let time = |clock, now_ms, at| ahead.time_for_checkpoint(clock, by_ms(1), now_ms, secs(at));
         assert_eq!(time(clock, 60_000, 1_199), None);
         let next = Some(EntryTime::from_ms(HOUR_MS + 100_000));

@@ -16,7 +16,8 @@ use node_core::ids::ProducerId;
 use node_core::limits::BATCH_RECORDS_MAX;
 use node_core::partition::{
     AdvanceStart, Append, AppendBatch, Applied, BatchOutcome, Checkpoint, CheckpointLimits,
-    KeyHash, KeyTable, LogCommand, PartitionState, Trim, checkpoint_with_keys,
+    CheckpointSummary, KeyHash, KeyTable, LogCommand, PartitionState, Trim, checkpoint_with_keys,
+    checkpoint_without_keys,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -54,6 +55,20 @@ struct Plan {
 }
 
 impl Plan {
+    /// The next batch of producer 0, without conditions.
+    fn next(records: u32) -> Plan {
+        Plan {
+            producer: 0,
+            intent: Intent::Next,
+            records,
+            timestamp: 0,
+            filler: 0,
+            condition: None,
+            keys: 0,
+            versions: Vec::new(),
+        }
+    }
+
     fn wanted(&self, model: &Model) -> Wanted {
         let known = model.producers.get(&self.producer);
         let epoch = known.map_or(0, |producer| producer.epoch);
@@ -188,6 +203,7 @@ fn apply(state: &mut PartitionState, at: RaftPosition, entry: &Entry) -> Option<
         }
         Entry::Membership(bytes) => {
             state.apply_membership(at, bytes.clone());
+            assert_eq!(state.membership().unwrap().bytes, bytes);
             None
         }
     }
@@ -200,6 +216,7 @@ struct Rows {
     checkpoint_list: Bytes,
     producers: BTreeMap<ProducerId, Bytes>,
     keys: BTreeMap<KeyHash, Bytes>,
+    checkpoints: Vec<CheckpointSummary>,
 }
 
 impl Rows {
@@ -210,6 +227,7 @@ impl Rows {
             checkpoint_list: state.encode_checkpoint_list(),
             producers: state.producer_ids().map(row).collect(),
             keys: BTreeMap::new(),
+            checkpoints: Vec::new(),
         }
     }
 
@@ -226,6 +244,10 @@ impl Rows {
         for key in &applied.keys_changed {
             self.keys.insert(*key, state.encode_key(*key).unwrap());
         }
+        self.checkpoints.extend(applied.checkpoint.as_ref().map(|checkpoint| checkpoint.summary));
+        self.checkpoints.retain(|kept| !applied.checkpoints_removed.contains(&kept.position.index));
+        assert_eq!(state.checkpoints(), self.checkpoints);
+        assert_eq!(*state.checkpoints_shared(), self.checkpoints);
     }
 
     fn restore(&self) -> PartitionState {
@@ -273,17 +295,7 @@ impl World {
             while left > 0 {
                 let records = u32::try_from(left.min(u64::from(BATCH_RECORDS_MAX))).unwrap();
                 left -= u64::from(records);
-                let plan = Plan {
-                    producer: 0,
-                    intent: Intent::Next,
-                    records,
-                    timestamp: 0,
-                    filler: 0,
-                    condition: None,
-                    keys: 0,
-                    versions: Vec::new(),
-                };
-                world.step(&Step::Append { time_step_ms: 0, plans: vec![plan] });
+                world.step(&Step::Append { time_step_ms: 0, plans: vec![Plan::next(records)] });
             }
             world
         });
@@ -356,13 +368,16 @@ impl World {
             batches.push(AppendBatch { expect_end_offset, keys, ..plain });
         }
         self.model.end_entry();
-        (Entry::Command(Append { time, batches }.encode()), outcomes)
+        let payload = Append { time, batches }.encode();
+        self.model.bytes_total += u64::try_from(payload.len()).unwrap();
+        (Entry::Command(payload), outcomes)
     }
 
     fn check(&mut self, at: RaftPosition, entry: &Entry, applied: &Applied) {
         assert_eq!(self.state.next_offset(), self.model.next_offset);
         assert_eq!(self.state.timestamp_max(), self.model.timestamp_max.unwrap_or(i64::MIN));
         assert_eq!(applied.time.0, self.model.time);
+        assert_eq!(self.state.time_last(), applied.time);
         let producers: Vec<u64> = self.state.producer_ids().map(|id| id.0).collect();
         assert_eq!(producers, self.model.producers.keys().copied().collect::<Vec<_>>());
         if self.model.keyed {
@@ -391,16 +406,11 @@ impl World {
             assert!(moved.to > moved.from);
             assert_eq!(self.state.start_checkpoint(), Some(moved.checkpoint));
             self.stored_from = moved.to;
+            self.model.bytes_deleted = moved.checkpoint.bytes_total;
         }
         assert_eq!(self.state.log_start(), self.stored_from.max(self.model.trimmed));
-        for removed in &applied.checkpoints_removed {
-            assert!(
-                self.state
-                    .checkpoints()
-                    .iter()
-                    .all(|checkpoint| checkpoint.position.index != *removed)
-            );
-        }
+        assert_eq!(self.state.bytes_total(), self.model.bytes_total);
+        assert_eq!(self.state.bytes_kept(), self.model.bytes_total - self.model.bytes_deleted);
     }
 
     /// Checks the key versions, and each new record's back pointer.
@@ -424,7 +434,9 @@ impl World {
             .iter()
             .take_while(|earlier| earlier.summary.number <= checkpoint.summary.number);
         until.for_each(|checkpoint| keys.absorb(checkpoint.keys_changed.clone()));
-        checkpoint_with_keys(checkpoint.state_bytes.clone(), &keys)
+        let bytes = checkpoint_with_keys(checkpoint.state_bytes.clone(), &keys);
+        assert_eq!(checkpoint_without_keys(bytes.clone()).unwrap(), checkpoint.state_bytes);
+        bytes
     }
 
     /// Asserts that a replica that starts from a checkpoint and replays the rest has the same

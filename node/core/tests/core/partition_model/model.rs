@@ -43,6 +43,9 @@ pub(crate) struct Model {
     pub(crate) next_offset: u64,
     /// Records before it were deleted.
     pub(crate) trimmed: u64,
+    /// Payload bytes of all appends, and of those that retention has deleted.
+    pub(crate) bytes_total: u64,
+    pub(crate) bytes_deleted: u64,
     pub(crate) timestamp_max: Option<i64>,
     pub(crate) time: u64,
     pub(crate) producers: BTreeMap<u64, ModelProducer>,

@@ -1,5 +1,8 @@
 //! The property tests that run random logs through the state machine and its model.
 
+use node_core::limits::CHECKPOINTS_FINE;
+use node_core::partition::ProducerSummary;
+
 use super::*;
 
 fn check_run(mut world: World, steps: &[Step]) {
@@ -8,6 +11,12 @@ fn check_run(mut world: World, steps: &[Step]) {
         assert_eq!(world.rows.restore(), world.state);
     }
     assert_eq!(world.state.chain_hash(), world.model.chain_hash());
+    assert_eq!(world.state.checkpoint_limits(), LIMITS);
+    for (id, row) in &world.rows.producers {
+        let sequence_last = ProducerSummary::decode(row.clone()).unwrap().sequence_last;
+        let sequence_end = world.model.producers[&id.0].sequence_end();
+        assert_eq!(u64::from(sequence_last), (sequence_end - 1) % CIRCLE);
+    }
 
     let checkpoint = world.state.checkpoint();
     assert_eq!(PartitionState::from_checkpoint(checkpoint.clone()).unwrap(), world.state);
@@ -54,4 +63,14 @@ proptest! {
     ) {
         check_run(World::near_wrap(), &steps);
     }
+}
+
+#[test]
+fn a_checkpoint_that_a_trim_makes_thins_out_older_ones() {
+    let mut world = World::new();
+    for _ in 0..=CHECKPOINTS_FINE {
+        world.step(&Step::Append { time_step_ms: 0, plans: vec![Plan::next(1)] });
+        world.step(&Step::Trim { time_step_ms: 60_000, percent: 0 });
+    }
+    assert_eq!(world.rows.checkpoints[0].number, 2);
 }

@@ -71,6 +71,7 @@ proptest! {
             prop_assert_eq!(restored.as_ref(), Ok(&state));
             prop_assert_eq!(apply(&mut state, now, &sent), expected, "the producer's retry");
             prop_assert_eq!(state.keys().get(KeyHash::of(b"")).unwrap().version, end);
+            prop_assert_eq!(state.event_id_count(), taken.len());
         }
     }
 }
@@ -95,4 +96,45 @@ fn the_oldest_ids_are_forgotten_when_there_are_too_many() {
     }
     assert_eq!(apply(&mut state, 0, &batch(&[0, IDS_MAX], None)), [0, 500_000]);
     assert_eq!(apply(&mut state, 0, &batch(&[0, 1], None)), [500_001, 1]);
+}
+
+#[test]
+fn repeats_are_hidden_from_readers_and_only_consecutive_offsets_have_a_base() {
+    let mut state = PartitionState::new(CheckpointLimits::default());
+    let ids: [&[usize]; 4] = [&[5, 6, 7], &[6, 7], &[7, 8], &[9, 5, 9]];
+    let batches = ids.map(|ids| batch(ids, None)).to_vec();
+    let append = Append { time: EntryTime::default(), batches };
+    let applied = state.apply_append(RaftPosition { term: 1, index: 0 }, &append);
+    let base_offsets = applied.outcomes[1..].iter().map(|outcome| match outcome {
+        BatchOutcome::Repeated(repeats) => repeats.base_offset(),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(Vec::from_iter(base_offsets), [Some(1), Some(2), None]);
+    let index = applied.index.unwrap();
+    let left_out = Vec::from_iter(index.batches.iter().map(|batch| index.left_out_of(*batch)));
+    assert_eq!(left_out, [None, Some(&[0][..]), Some(&[1, 2][..])]);
+}
+
+#[test]
+fn the_size_of_a_batch_in_an_entry_includes_its_keys_and_ids() {
+    let size = |batch| Append { time: EntryTime::default(), batches: vec![batch] }.encode().len();
+    let empty = AppendBatch::plain(Default::default());
+    let batch = batch(&[1, 2], None);
+    assert_eq!(batch.entry_bytes(), size(batch) - size(empty));
+}
+
+#[test]
+fn stored_ids_with_a_gap_are_refused() {
+    let mut state = PartitionState::new(CheckpointLimits::default());
+    for id in 0..3 {
+        apply(&mut state, 0, &batch(&[id], None));
+    }
+    let mut rows = Vec::from_iter(state.id_rows().map(|row| row.encode()));
+    let restore = |rows: &[_]| {
+        PartitionState::restore(state.encode_head(), state.encode_checkpoint_list(), [])?
+            .restore_ids(rows)
+    };
+    assert_eq!(restore(&rows), Ok(()));
+    rows.remove(1);
+    assert!(restore(&rows).is_err());
 }
