@@ -1,6 +1,7 @@
 //! Kafka's classic group protocol: one test for each rule that real clients rely on, and random
 //! schedules of many clients under faults (`schedules`).
 
+mod commands;
 mod coordinator;
 mod schedules;
 mod static_members;
@@ -420,7 +421,9 @@ fn a_join_round_that_another_one_has_overtaken_begins_again() {
     let newcomer = coordinator.join(join("c", None));
     let before = coordinator.join(join("x", Some("a")));
     assert_eq!(coordinator.proposals.len(), 2);
+    let queued = coordinator.handle_request(Request::Leave(Vec::new()));
     coordinator.pass(60_000, &[]);
+    assert_eq!(coordinator.reply(queued), Some(Reply::Left(Vec::new())));
     let generation = coordinator.table.classic(&group()).unwrap().generation;
     assert_eq!(coordinator.error(newcomer), JoinRoundError::Rebalancing);
     assert_eq!(coordinator.error(before), JoinRoundError::Rebalancing);

@@ -84,3 +84,14 @@ fn an_operator_removes_a_member_by_its_instance_id_alone() {
     assert_eq!(coordinator.reply(ticket), Some(Reply::Left(vec![Ok(()), unknown(), unknown()])));
     assert_eq!(coordinator.heartbeat("b", generation), Err(JoinRoundError::Rebalancing));
 }
+
+#[test]
+fn a_restart_that_changes_the_groups_protocol_starts_a_new_generation() {
+    let mut coordinator = Coordinator::new();
+    let before = coordinator.stable_of(vec![with_instance("pod-a", join("a", None))]);
+    let mut again = with_instance("pod-a", join("a2", None));
+    again.member.protocols = protocols(&["sticky"]);
+    let ticket = coordinator.join(again);
+    let joined = coordinator.joined(ticket);
+    assert_eq!((joined.generation > before, joined.protocol.as_str()), (true, "sticky"));
+}

@@ -248,7 +248,7 @@ impl Coordinator {
     }
 
     pub(crate) fn offset(&self, topic_name: &str, partition: u32) -> Option<u64> {
-        Some(self.table.offset(&group(), &topic(topic_name), partition)?.offset)
+        self.table.offset(&group(), &topic(topic_name), partition)?.position()
     }
 }
 

@@ -19,6 +19,9 @@ fn offsets_go_one_by_one_and_the_group_with_the_last() {
     assert_eq!(coordinator.apply(first.clone()), GroupOutcome::OffsetsDeleted { offsets: 1 });
     assert_eq!(coordinator.apply(first), GroupOutcome::OffsetsDeleted { offsets: 0 });
     assert_eq!((coordinator.offset("orders", 0), coordinator.offset("orders", 1)), (None, Some(7)));
+    let reads =
+        ["archive", "orders"].map(|name| coordinator.table.reads_topic(&group(), &topic(name)));
+    assert_eq!(reads, [false, true]);
     let snapshot = coordinator.table.encode_snapshot();
     assert_eq!(
         GroupTable::decode_snapshot(snapshot).as_ref(),

@@ -12,7 +12,10 @@ fn survives(coordinator: &mut Coordinator, ms: u64, retention_ms: Option<u64>) -
     let state = |table: &GroupTable| (table.group_type(&group()), table.bytes());
     let before = state(&coordinator.table);
     let is_needed = coordinator.table.is_changed_by(&expire);
-    coordinator.apply(GroupCommand::ExpireOffsets(expire));
+    let count_before = coordinator.table.group_names().count();
+    let outcome = coordinator.apply(GroupCommand::ExpireOffsets(expire));
+    let groups = count_before - coordinator.table.group_names().count();
+    assert_eq!(outcome, GroupOutcome::OffsetsExpired { groups });
     assert!(is_needed || state(&coordinator.table) == before, "the leader would have skipped it");
     assert!(!coordinator.table.is_changed_by(&expire), "the leader would repeat it");
     assert_eq!(

@@ -1,11 +1,11 @@
 //! When a topic gets more partitions, its existing readers consume them from the first record,
 //! however late they notice.
 
-use node_core::groups::{CommitOffsets, GroupCommand, GroupTable, TopicPartitions};
+use node_core::groups::{CommitOffsets, GroupCommand, GroupOutcome, GroupTable, TopicPartitions};
 use node_core::ids::{Generation, GroupName, TopicName};
 use node_core::time::EntryTime;
 
-use super::coordinator::{Coordinator, commit, partitions, profile, topic};
+use super::coordinator::{Coordinator, commit, group, partitions, profile, topic};
 
 /// Applies a topic update as the leader does from the feature level at which topics can grow.
 fn update_read_topics(coordinator: &mut Coordinator) {
@@ -75,4 +75,20 @@ fn a_topic_made_again_with_more_partitions_did_not_grow() {
     coordinator.make_topic("orders", 3);
     coordinator.update_topics();
     assert_eq!([0, 1, 2].map(|partition| coordinator.offset("orders", partition)), [None; 3]);
+}
+
+#[test]
+fn a_topic_that_was_created_again_unnoticed_has_no_offsets_and_refuses_older_commits() {
+    let mut coordinator = Coordinator::with_topics(&[("orders", 2)]);
+    let (before, _) = coordinator.join("a", profile(&["orders"]));
+    coordinator.commit(Some(("a", before)), &[("orders", 0, 7)]);
+    coordinator.delete_topic("orders");
+    coordinator.make_topic("orders", 2);
+    coordinator.update_topics();
+    assert_eq!(coordinator.table.metadata_index(), coordinator.metadata_index);
+    let late = coordinator.commit(Some(("a", before)), &[("orders", 0, 8)]);
+    assert_eq!(late, GroupOutcome::NotOwner { topic: topic("orders"), partition: 0 });
+    assert_eq!(coordinator.offset("orders", 0), None);
+    assert!(coordinator.table.reads_topic(&group(), &topic("orders")), "by its subscription");
+    again(&coordinator);
 }

@@ -149,6 +149,39 @@ fn a_member_that_rejoins_under_its_id_cannot_commit_with_its_old_generation() {
     assert_eq!(coordinator.entries, entries);
 }
 
+#[test]
+fn a_member_of_either_protocol_keeps_its_instance_id_and_cannot_take_that_of_another() {
+    let mut coordinator = Coordinator::with_topics(&[("orders", 2)]);
+    coordinator.join("other", with_instance("taken", &["orders"]));
+    let (ours, _) = coordinator.join("ours", with_instance("pod-a", &["orders"]));
+    let (theirs, _) = coordinator.send_kafka_heartbeat(&joins("theirs", Some("pod-b"))).unwrap();
+    let fenced = Err(GroupOutcome::InstanceFenced);
+    for (ours, theirs, instance) in
+        [(ours, theirs, "free"), (Generation(0), Generation(0), "taken")]
+    {
+        let profile = with_instance(instance, &["orders"]);
+        let heartbeat = coordinator.heartbeat("ours", ours, profile, TopicPartitions::new());
+        assert_eq!(coordinator.send_heartbeat(&heartbeat), fenced);
+        let request = KafkaRequest { generation: theirs, ..joins("theirs", Some(instance)) };
+        assert_eq!(coordinator.send_kafka_heartbeat(&request), fenced);
+    }
+}
+
+#[test]
+fn a_member_changes_its_assignor_in_one_generation_after_another() {
+    let mut coordinator = Coordinator::with_topics(&[("orders", 2)]);
+    let (mut generation, _) = coordinator.send_kafka_heartbeat(&joins("a", None)).unwrap();
+    for assignor in [Assignor::Range, Assignor::Uniform] {
+        coordinator.assignor = assignor;
+        generation = coordinator.send_kafka_heartbeat(&kafka_request("a", generation)).unwrap().0;
+        assert_eq!(coordinator.consumer_group().assignor(), assignor);
+    }
+    coordinator.assignor = Assignor::Range;
+    let (current, _) = coordinator.send_kafka_heartbeat(&joins("a", None)).unwrap();
+    let late = coordinator.commit(Some(("a", generation)), &[("orders", 0, 5)]);
+    assert_eq!(late, GroupOutcome::MemberFenced { current }, "a join with other settings is new");
+}
+
 /// The instance id of each partition's target, as one text for each topic.
 fn targets(coordinator: &Coordinator) -> Vec<String> {
     let consumer_group = coordinator.consumer_group();

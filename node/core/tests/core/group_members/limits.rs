@@ -1,6 +1,16 @@
 //! The limits on the size of a group, of the table, and of a heartbeat.
 
+use node_core::groups::kafka::{KafkaHeartbeat, TopicPattern};
+use node_core::limits::{
+    GROUP_MEMBER_NAME_BYTES_MAX, SUBSCRIPTION_TOPICS_MAX, TOPIC_PATTERN_BYTES_MAX,
+};
+
+use super::coordinator::KafkaRequest;
 use super::*;
+
+fn kafka_join() -> KafkaRequest {
+    KafkaRequest { id: "kafka".to_owned(), generation: Generation(0), profile: None, owned: None }
+}
 
 #[test]
 fn a_group_takes_so_many_members_and_no_more() {
@@ -11,7 +21,9 @@ fn a_group_takes_so_many_members_and_no_more() {
     let one_more =
         coordinator.heartbeat("more", Generation(0), profile(&["orders"]), TopicPartitions::new());
     let full = GroupOutcome::GroupFull { limit: GROUP_MEMBERS_MAX };
-    assert_eq!(coordinator.send_heartbeat(&one_more), Err(full));
+    assert_eq!(coordinator.send_heartbeat(&one_more), Err(full.clone()));
+    assert_eq!(coordinator.send_kafka_heartbeat(&kafka_join()), Err(full));
+    assert!(coordinator.table.has_room());
     let snapshot = coordinator.table.encode_snapshot();
     assert_eq!(GroupTable::decode_snapshot(snapshot), Ok(coordinator.table));
 }
@@ -60,4 +72,20 @@ fn a_heartbeat_over_a_limit_is_rejected_with_that_limit() {
     let owned = owned.map(|name| (topic(&name), [0].into())).collect();
     let text = "2002 topics with 2002 partitions are more than a member can own";
     assert_eq!(check(profile(&["t"]), owned), Err(text.to_owned()));
+}
+
+#[test]
+fn a_kafka_heartbeat_may_reach_each_limit_but_not_exceed_it() {
+    let passes = |[host, text, named]: [usize; 3]| {
+        let named = (0..SUBSCRIPTION_TOPICS_MAX + named).map(|number| topic(&format!("t{number}")));
+        let text = "x".repeat(TOPIC_PATTERN_BYTES_MAX + text);
+        let heartbeat = KafkaHeartbeat {
+            host: "x".repeat(GROUP_MEMBER_NAME_BYTES_MAX + host),
+            pattern: Some(TopicPattern { text, named: named.collect() }),
+            ..Coordinator::default().fill_in(&kafka_join())
+        };
+        heartbeat.check().is_ok()
+    };
+    let excesses = [[0, 0, 0], [1, 0, 0], [0, 1, 0], [0, 0, 1]];
+    assert_eq!(excesses.map(passes), [true, false, false, false]);
 }

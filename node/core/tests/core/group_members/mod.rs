@@ -17,6 +17,7 @@ use node_core::groups::{
 };
 use node_core::ids::{Generation, GroupName};
 use node_core::limits::GROUP_MEMBERS_MAX;
+use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 
 use self::coordinator::{
@@ -29,6 +30,7 @@ fn two_members() -> Coordinator {
     let (first, all) = coordinator.join("a", profile(&["orders"]));
     assert_eq!(all, partitions("orders", &[0, 1, 2, 3]));
     coordinator.join("b", profile(&["orders"]));
+    assert!(!coordinator.consumer_group().is_settled());
     give_up(&mut coordinator, "a", first, &["orders"]);
     assert!(coordinator.consumer_group().is_settled());
     coordinator
@@ -446,4 +448,13 @@ fn a_table_that_never_had_members_is_written_for_older_builds() {
     assert_eq!(coordinator.table.encode_snapshot()[0], 1);
     coordinator.join("a", profile(&["orders"]));
     assert_eq!(coordinator.table.encode_snapshot()[0], 2);
+}
+
+#[test]
+fn the_raft_membership_is_part_of_the_snapshot() {
+    let mut table = GroupTable::default();
+    table.apply_membership(RaftPosition { term: 1, index: 0 }, "voters".into());
+    let restored = GroupTable::decode_snapshot(table.encode_snapshot()).unwrap();
+    assert_eq!(restored.membership().unwrap().bytes, "voters");
+    assert_eq!(restored.applied(), Some(RaftPosition { term: 1, index: 0 }));
 }

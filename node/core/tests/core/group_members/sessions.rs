@@ -2,7 +2,7 @@
 
 use node_core::groups::sessions::{Sessions, TICK_GAP_MAX_MS};
 
-use super::coordinator::{Coordinator, group, member, profile};
+use super::coordinator::{Coordinator, group, member, profile, topic};
 use super::two_members;
 
 #[test]
@@ -38,23 +38,25 @@ fn time_in_which_the_leader_stood_still_is_nobodys_silence() {
 }
 
 #[test]
-fn a_member_that_does_not_release_in_time_expires_despite_heartbeats() {
+fn a_member_expires_despite_heartbeats_once_it_has_released_nothing_for_its_rebalance_timeout() {
     let mut coordinator = Coordinator::with_topics(&[("orders", 4)]);
-    coordinator.join("a", profile(&["orders"]));
-    coordinator.join("b", profile(&["orders"]));
-    let joined = |id| coordinator.consumer_group().member(&member(id)).unwrap().0;
-    let a = joined("a");
-    let b = joined("b");
+    let (a, _) = coordinator.join("a", profile(&["orders"]));
+    let (b, _) = coordinator.join("b", profile(&["orders"]));
+    let mut owned = coordinator.consumer_group().giving_up(a);
+    assert_eq!(coordinator.consumer_group().waiting_for(b), owned);
+    owned.get_mut(&topic("orders")).unwrap().pop_first();
+    let (generation, _) = coordinator.response("a");
+    let releases_one = coordinator.heartbeat("a", generation, profile(&["orders"]), owned);
     let mut sessions = Sessions::default();
-    let mut due_at = None;
-    for now_ms in (0..70_000).step_by(1_000) {
+    for now_ms in (0..=90_000).step_by(1_000) {
+        if now_ms == 30_000 {
+            coordinator.send_heartbeat(&releases_one).unwrap();
+        }
         sessions.renew(&group(), a, now_ms);
         sessions.renew(&group(), b, now_ms);
-        if !sessions.tick(&coordinator.table, now_ms).is_empty() {
-            due_at = due_at.or(Some(now_ms));
-        }
+        let due = sessions.tick(&coordinator.table, now_ms).remove(&group());
+        assert_eq!(due, (now_ms == 90_000).then(|| vec![(member("a"), a)]), "at {now_ms} ms");
     }
-    assert_eq!(due_at, Some(60_000));
 }
 
 #[test]
