@@ -392,3 +392,35 @@ impl Replica {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::metadata::{Bootstrap, NodeSpec};
+
+    #[test]
+    fn a_snapshot_that_would_give_out_an_id_twice_or_out_of_range_is_refused() {
+        let node = NodeSpec {
+            uuid: NodeUuid(Uuid::from_u128(1)),
+            label: NodeLabel(1),
+            address: NodeAddress::new("127.0.0.1:9001").expect("an address"),
+            version: NodeVersion::new("0.1.0").expect("a version"),
+        };
+        let cluster_id = ClusterId(Uuid::from_u128(7));
+        let mut valid = MetadataState::default();
+        valid.bootstrap(&Bootstrap { cluster_id, members: vec![node], coordinators: 1 });
+        let decodes = |change: fn(&mut MetadataState)| {
+            let mut state = valid.clone();
+            change(&mut state);
+            MetadataState::decode_snapshot(state.encode_snapshot()).is_ok()
+        };
+        assert!(decodes(|state| state.replica_next.0 = OFFSET_MAX));
+        assert!(decodes(|state| state.producer_next = OFFSET_MAX));
+        assert!(!decodes(|state| state.replica_next.0 = OFFSET_MAX + 1));
+        assert!(!decodes(|state| state.producer_next = OFFSET_MAX + 1));
+        assert!(!decodes(|state| state.replica_next.0 -= 1));
+        assert!(!decodes(|state| state.group_next = GroupId::COORDINATOR_FIRST));
+    }
+}

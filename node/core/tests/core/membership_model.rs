@@ -6,9 +6,10 @@ use node_core::ids::{
     ClusterId, GroupId, NodeAddress, NodeLabel, NodeUuid, NodeVersion, RackName, ReplicaId,
     TopicId, TopicName,
 };
+use node_core::limits::{GROUPS_MAX, TOPIC_PARTITIONS_MAX};
 use node_core::metadata::{
-    Bootstrap, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState, NodeSpec, NodeState,
-    PlaceGroup, PlacementError, RegisterNode,
+    Assignment, Bootstrap, CreateTopic, MetadataCommand, MetadataOutcome, MetadataState, NodeSpec,
+    NodeState, PlaceGroup, PlacementError, RegisterNode,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -58,16 +59,19 @@ fn cluster(nodes: u64, partitions: u32, factor: u32) -> MetadataState {
     state
 }
 
-fn create(state: &mut MetadataState, name: &str, partitions: u32, factor: u32) -> MetadataOutcome {
-    let create = CreateTopic {
+fn topic(name: &str, partitions: u32, factor: u32) -> CreateTopic {
+    CreateTopic {
         name: TopicName::new(name).unwrap(),
         id: TopicId(Uuid::from_u128(u128::from(partitions) + 1)),
         partitions,
         replication_factor: factor,
         config: TopicConfig::default(),
         time: EntryTime::from_ms(1),
-    };
-    apply(state, &MetadataCommand::CreateTopic(create))
+    }
+}
+
+fn create(state: &mut MetadataState, name: &str, partitions: u32, factor: u32) -> MetadataOutcome {
+    apply(state, &MetadataCommand::CreateTopic(topic(name, partitions, factor)))
 }
 
 fn set_state(state: &mut MetadataState, number: u64, node_state: NodeState) -> MetadataOutcome {
@@ -260,6 +264,7 @@ fn a_move_goes_by_the_newest_placement_and_keeps_the_number_of_replicas() {
     let all = [now[0], now[1], now[2], free[0], free[1]];
     assert_eq!(place(&mut state, GROUP, &all), MetadataOutcome::Placed, "more replicas");
     assert_eq!(place(&mut state, GROUP, &all), MetadataOutcome::Placed, "asked again");
+    assert_eq!(state.topics()[&TopicName::new("t").unwrap()].replication_factor, 5);
 }
 
 #[test]
@@ -288,6 +293,9 @@ fn a_replica_goes_to_a_rack_that_its_group_is_not_in() {
         let set = apply(&mut state, &MetadataCommand::SetRack { node: uuid(number), rack });
         assert_eq!(set, MetadataOutcome::NodeUpdated);
     }
+    let restart = RegisterNode { node: node(4), replaces_dead: false };
+    apply(&mut state, &MetadataCommand::RegisterNode(restart));
+    assert_eq!(state.nodes()[&uuid(4)].rack, RackName::new("a").ok());
     create(&mut state, "t", 1, 3);
     place(&mut state, GROUP, &[1, 2, 3]);
     settle(&mut state, GROUP);
@@ -298,6 +306,120 @@ fn a_replica_goes_to_a_rack_that_its_group_is_not_in() {
     let moves = state.next_moves(99, |node| node != uuid(5));
     let next = moves.iter().find(|next| next.placement.group == GROUP).unwrap();
     assert_eq!(next.to, uuid(4), "better in a taken rack than nowhere");
+}
+
+#[test]
+fn a_removed_learner_of_the_metadata_makes_no_sixth_voter() {
+    let mut state = cluster(7, 7, 1);
+    set_state(&mut state, 6, NodeState::Removing);
+    remove_to_the_end(&mut state, 6);
+    let replicas = &state.groups()[&GroupId::METADATA].replicas;
+    assert_eq!(replicas.iter().filter(|replica| replica.voter).count(), 5);
+}
+
+#[test]
+fn a_node_that_is_being_removed_takes_no_replicas_and_no_other_state() {
+    let mut state = cluster(4, 1, 3);
+    place(&mut state, GROUP, &[1, 2, 3]);
+    settle(&mut state, GROUP);
+    set_state(&mut state, 4, NodeState::Removing);
+    assert_eq!(set_state(&mut state, 4, NodeState::Drained), MetadataOutcome::NodeIsRemoving);
+    assert_eq!(set_state(&mut state, 4, NodeState::Removed), MetadataOutcome::UnknownNode);
+    let fault = PlacementError::Node;
+    assert_eq!(place(&mut state, GROUP, &[1, 2, 4]), MetadataOutcome::NotPlaced { fault });
+}
+
+#[test]
+fn a_clients_assignment_names_distinct_usable_nodes_for_each_partition() {
+    let mut state = cluster(5, 0, 0);
+    set_state(&mut state, 5, NodeState::Removing);
+    let check = |lists: &[&[u64]]| {
+        let lists = lists.iter().map(|nodes| nodes.iter().copied().map(uuid).collect());
+        state.may_create_topic(&topic("t", 2, 3), Some(&Assignment(lists.collect())))
+    };
+    let refused = |fault| Err(MetadataOutcome::NotPlaced { fault });
+    assert_eq!(check(&[&[1], &[2, 3, 4]]), Ok(3));
+    assert_eq!(check(&[&[1]]), refused(PlacementError::Count));
+    assert_eq!(check(&[&[1], &[]]), refused(PlacementError::Count));
+    assert_eq!(check(&[&[1], &[1, 2, 3, 4]]), refused(PlacementError::Count));
+    for node in [2, 5, 9] {
+        assert_eq!(check(&[&[1], &[2, node]]), refused(PlacementError::Node), "{node}");
+    }
+}
+
+#[test]
+fn moves_spread_over_nodes_that_are_not_drained_and_no_new_replica_is_preferred_leader() {
+    let mut state = cluster(6, 12, 3);
+    for group in state.topics()[&TopicName::new("t").unwrap()].partitions.clone() {
+        place(&mut state, group, &[1, 2, 3]);
+        settle(&mut state, group);
+    }
+    set_state(&mut state, 4, NodeState::Drained);
+    for (leaves, leads) in [(1, 2), (3, 1)] {
+        let mut moves = state.moves_of_removal(uuid(leaves), |_| true);
+        moves.retain(|planned| planned.place.group >= GROUP);
+        assert!(moves.iter().all(|planned| planned.place.nodes[0] == uuid(leads)));
+        let count = |node| moves.iter().filter(|planned| planned.to == uuid(node)).count();
+        assert!(matches!([4, 5, 6].map(count), [0, 4..=8, 4..=8]), "{moves:?}");
+    }
+}
+
+#[test]
+fn a_replaced_node_is_told_from_a_removed_or_new_one_after_its_record_is_gone() {
+    let mut state = cluster(4, 0, 0);
+    set_state(&mut state, 3, NodeState::Removing);
+    remove_to_the_end(&mut state, 3);
+    let fresh = RegisterNode { node: NodeSpec { uuid: uuid(20), ..node(2) }, replaces_dead: true };
+    apply(&mut state, &MetadataCommand::RegisterNode(fresh));
+    let replaced = |state: &MetadataState| {
+        [1, 2, 3].map(|number| state.was_replaced(uuid(number), Some(ReplicaId(number))))
+    };
+    assert_eq!(replaced(&state), [false, true, false]);
+    let old = state.groups()[&GroupId::METADATA].replica(ReplicaId(2));
+    assert_eq!(old.unwrap().node, uuid(2));
+    for group in Vec::from_iter(state.groups().keys().copied()) {
+        settle(&mut state, group);
+    }
+    assert!(!state.nodes().contains_key(&uuid(2)));
+    assert_eq!(replaced(&state), [false, true, false]);
+
+    let stale = state.clone();
+    let register = RegisterNode { node: node(9), replaces_dead: false };
+    apply(&mut state, &MetadataCommand::RegisterNode(register));
+    let (_, _, replica) = state.replicas_on(uuid(9)).next().unwrap();
+    assert!(!stale.was_replaced(uuid(9), Some(replica.id)));
+}
+
+#[test]
+fn the_raft_membership_and_the_cluster_id_are_part_of_the_snapshot() {
+    let mut state = cluster(1, 0, 0);
+    state.apply_membership(RaftPosition { term: 1, index: 1 }, "voters".into());
+    let restored = MetadataState::decode_snapshot(state.encode_snapshot()).unwrap();
+    assert_eq!(restored.membership().unwrap().bytes, "voters");
+    assert_eq!(restored.cluster_id(), Some(ClusterId(Uuid::from_u128(7))));
+}
+
+#[test]
+fn a_new_topic_goes_to_the_nodes_with_the_fewest_replicas() {
+    let mut state = cluster(8, 0, 0);
+    create(&mut state, "t", 1, 3);
+    assert_eq!(BTreeSet::from_iter(nodes_of(&state, GROUP)), [6, 7, 8].map(uuid).into());
+}
+
+#[test]
+fn topics_may_reach_the_limit_of_groups_but_not_exceed_it() {
+    let mut state = cluster(1, 0, 0);
+    let limit = u32::try_from(GROUPS_MAX).unwrap();
+    let mut left = limit - u32::try_from(state.groups().len()).unwrap();
+    while left > 0 {
+        let partitions = left.min(TOPIC_PARTITIONS_MAX);
+        let create = MetadataCommand::CreateTopic(topic(&format!("t{left}"), partitions, 1));
+        let at = RaftPosition { term: 1, index: state.applied().unwrap().index + 1 };
+        assert_eq!(state.apply(at, &create), MetadataOutcome::TopicCreated);
+        left -= partitions;
+    }
+    let refused = state.may_create_topic(&topic("more", 1, 1), None);
+    assert_eq!(refused, Err(MetadataOutcome::TooManyGroups { limit }));
 }
 
 #[test]

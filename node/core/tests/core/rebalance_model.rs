@@ -118,6 +118,26 @@ fn an_even_cluster_is_left_alone() {
 }
 
 #[test]
+fn an_even_cluster_that_gets_racks_spreads_every_group_over_them() {
+    let mut state = grown(3, 12, 3);
+    let changes = plan(&state, 0);
+    carry_out(&mut state, &changes);
+    for (number, rack) in (1..).zip(["a", "a", "b", "b", "c", "c"]) {
+        let rack = RackName::new(rack).ok();
+        apply(&mut state, &MetadataCommand::SetRack { node: uuid(number), rack });
+    }
+    let is_spread = |state: &MetadataState| {
+        state.groups().values().all(|group| {
+            spread(state, &Vec::from_iter(group.replicas.iter().map(|replica| replica.node))) == 3
+        })
+    };
+    assert!(!is_spread(&state));
+    let changes = plan(&state, 0);
+    carry_out(&mut state, &changes);
+    assert!(is_spread(&state));
+}
+
+#[test]
 fn a_node_that_joined_empty_gets_its_share_and_nobody_else_moves() {
     let mut state = grown(1, 12, 3);
     let changes = plan(&state, 0);
