@@ -24,6 +24,8 @@ fn a_restart_with_an_instance_id_keeps_the_assignment_and_fences_the_old_process
     assert_eq!(coordinator.join_rounds.may_commit(&group(), &old), fenced);
     assert_eq!(coordinator.commits(&old, 5), GroupOutcome::InstanceFenced);
     assert_eq!(coordinator.commits(&new, 5), GroupOutcome::Committed);
+    let stored = coordinator.table.offset(&group(), &TopicName::new("orders").unwrap(), 0);
+    assert_eq!(stored.unwrap().committed_at, commit_of(5).time);
     let late = coordinator.join(with_instance("pod-a", join("x", Some("a"))));
     assert_eq!(coordinator.error(late), JoinRoundError::InstanceFenced);
     coordinator.fail_over();

@@ -84,7 +84,7 @@ fn a_topic_that_was_created_again_unnoticed_has_no_offsets_and_refuses_older_com
     coordinator.commit(Some(("a", before)), &[("orders", 0, 7)]);
     coordinator.delete_topic("orders");
     coordinator.make_topic("orders", 2);
-    coordinator.update_topics();
+    coordinator.join("b", profile(&["orders"]));
     assert_eq!(coordinator.table.metadata_index(), coordinator.metadata_index);
     let late = coordinator.commit(Some(("a", before)), &[("orders", 0, 8)]);
     assert_eq!(late, GroupOutcome::NotOwner { topic: topic("orders"), partition: 0 });

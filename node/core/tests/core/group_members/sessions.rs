@@ -44,6 +44,7 @@ fn a_member_expires_despite_heartbeats_once_it_has_released_nothing_for_its_reba
     let (b, _) = coordinator.join("b", profile(&["orders"]));
     let mut owned = coordinator.consumer_group().giving_up(a);
     assert_eq!(coordinator.consumer_group().waiting_for(b), owned);
+    assert!(coordinator.consumer_group().waiting_for(a).is_empty());
     owned.get_mut(&topic("orders")).unwrap().pop_first();
     let (generation, _) = coordinator.response("a");
     let releases_one = coordinator.heartbeat("a", generation, profile(&["orders"]), owned);
