@@ -6,8 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use super::GroupTable;
-use super::consumer_group::ConsumerGroup;
+use super::consumer_group::{ConsumerGroup, TopicPartitions};
+use super::kafka::KafkaHeartbeat;
+use super::{GroupOutcome, GroupTable};
 use crate::ids::{Generation, GroupName, MemberId};
 
 /// The longest gap between two clock readings that counts against sessions. Anything longer means
@@ -35,8 +36,10 @@ pub struct Sessions {
 #[derive(Debug)]
 struct Session {
     heartbeat_ms: u64,
-    /// The highest generation that the member has acknowledged, if [`Sessions::follows`] tracks it.
+    /// The highest generation that a KIP-848 consumer has acknowledged.
     acked: Generation,
+    /// The partitions that it reported under an old generation, and those assigned to it since.
+    may_own: Option<TopicPartitions>,
     revocation: Option<Revocation>,
 }
 
@@ -59,22 +62,41 @@ impl Sessions {
         }
     }
 
-    /// Records the generation that a heartbeat acknowledges. Returns `false` if the member has
-    /// acknowledged a higher one: this heartbeat was overtaken, and must be ignored.
-    pub fn follows(
+    /// Prepares a KIP-848 heartbeat for [`GroupTable::check_kafka_heartbeat`]. Fences it if a newer
+    /// one of the same member has overtaken it.
+    ///
+    /// A release counts only in a heartbeat that acknowledges the revocation, but a client reports
+    /// each release once. So a report under an old generation is added to the next heartbeat.
+    pub fn admit(
         &mut self,
-        group: &GroupName,
-        joined: Generation,
-        acked: Generation,
+        table: &GroupTable,
+        heartbeat: &mut KafkaHeartbeat,
         now_ms: u64,
-    ) -> bool {
-        let heartbeat_ms = self.time.pass(now_ms);
-        let members = self.groups.entry(group.clone()).or_default();
-        let new = || Session { heartbeat_ms, acked, revocation: None };
-        let session = members.entry(joined).or_insert_with(new);
-        let follows = session.acked <= acked;
-        session.acked = session.acked.max(acked);
-        follows
+    ) -> Result<(), GroupOutcome> {
+        let Some(consumer_group) = table.consumer_group(&heartbeat.group) else { return Ok(()) };
+        let Some((joined, member)) = consumer_group.member(&heartbeat.member) else {
+            return Ok(());
+        };
+        if !(joined..=member.generation).contains(&heartbeat.generation) {
+            return Ok(());
+        }
+        let awake_ms = self.time.pass(now_ms);
+        let members = self.groups.entry(heartbeat.group.clone()).or_default();
+        let session = members.entry(joined).or_insert_with(|| Session::new(awake_ms));
+        if heartbeat.generation < session.acked {
+            return Err(GroupOutcome::MemberFenced { current: member.generation });
+        }
+        session.acked = heartbeat.generation;
+        heartbeat.owned = heartbeat.owned.take().or(session.may_own.take());
+        if heartbeat.generation < member.generation
+            && let Some(mut may_own) = heartbeat.owned.clone()
+        {
+            for (topic, partitions) in consumer_group.assigned(joined) {
+                may_own.entry(topic).or_default().extend(partitions);
+            }
+            session.may_own = Some(may_own);
+        }
+        Ok(())
     }
 
     /// Whether a scan could find an expired member: some membership has changed since the last
@@ -113,6 +135,12 @@ impl Sessions {
     }
 }
 
+impl Session {
+    fn new(heartbeat_ms: u64) -> Self {
+        Self { heartbeat_ms, acked: Generation(0), may_own: None, revocation: None }
+    }
+}
+
 impl AwakeTime {
     /// Advances to `now_ms` of a monotonic clock, and returns the total time without pauses.
     pub(super) fn pass(&mut self, now_ms: u64) -> u64 {
@@ -141,8 +169,7 @@ fn scan_group(
     let mut ended = Vec::new();
     let mut first_end_ms = u64::MAX;
     for (joined, member) in consumer_group.members() {
-        let new = || Session { heartbeat_ms: awake_ms, acked: Generation(0), revocation: None };
-        let session = sessions.entry(*joined).or_insert_with(new);
+        let session = sessions.entry(*joined).or_insert_with(|| Session::new(awake_ms));
         session.revocation = match (to_give_up.get(joined), session.revocation) {
             (None, _) => None,
             (Some(count), Some(before)) if *count >= before.partitions => {

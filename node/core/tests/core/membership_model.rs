@@ -357,8 +357,8 @@ fn moves_spread_over_nodes_that_are_not_drained_and_no_new_replica_is_preferred_
     set_state(&mut state, 4, NodeState::Drained);
     for (leaves, leads) in [(1, 2), (3, 1)] {
         let mut moves = state.moves_of_removal(uuid(leaves), |_| true);
-        moves.retain(|planned| planned.place.group >= GROUP);
-        assert!(moves.iter().all(|planned| planned.place.nodes[0] == uuid(leads)));
+        moves.retain(|planned| planned.placement.group >= GROUP);
+        assert!(moves.iter().all(|planned| planned.placement.nodes[0] == uuid(leads)));
         let count = |node| moves.iter().filter(|planned| planned.to == uuid(node)).count();
         assert!(matches!([4, 5, 6].map(count), [0, 4..=8, 4..=8]), "{moves:?}");
     }

@@ -155,7 +155,7 @@ fn classic_groups_fill_the_table_up_to_its_limit() {
         table.apply(RaftPosition { term: 1, index }, &GroupCommand::Classic(command))
     });
     assert_eq!(outcomes.filter(|outcome| *outcome == TABLE_FULL).count(), 1);
-    assert!(!table.has_room());
+    assert!(!table.has_spare_capacity());
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn only_groups_in_use_count_towards_the_limit_of_groups() {
     let Coordinator { table, mut join_rounds, .. } = Coordinator::new();
     let mut is_refused = |number: usize, request| {
         let group = GroupName::new(format!("group-{number}")).unwrap();
-        let effects = join_rounds.handle_request(&table, &group, (Ticket(0), request), 0);
+        let effects = join_rounds.handle_request(&table, &group, Ticket(0), request, 0);
         effects.replies == [(Ticket(0), Reply::Refused(JoinRoundError::GroupFull))]
     };
     assert!(!is_refused(usize::MAX, Request::Leave(Vec::new())));

@@ -184,18 +184,8 @@ impl Coordinator {
         &mut self,
         request: &KafkaRequest,
     ) -> Result<Response, GroupOutcome> {
-        let heartbeat = self.fill_in(request);
-        let known = self
-            .table
-            .consumer_group(&group())
-            .and_then(|consumer_group| consumer_group.member(&member(&request.id)));
-        let had = known.map(|(joined, member)| (joined, joined..=member.generation));
-        if let Some((joined, had)) = had
-            && had.contains(&request.generation)
-            && !self.sessions.follows(&group(), joined, request.generation, 0)
-        {
-            return Err(GroupOutcome::MemberFenced { current: *had.end() });
-        }
+        let mut heartbeat = self.fill_in(request);
+        self.sessions.admit(&self.table, &mut heartbeat, 0)?;
         match self.table.check_kafka_heartbeat(&heartbeat) {
             HeartbeatResult::Refused(outcome) => return Err(outcome),
             HeartbeatResult::Unchanged { .. } => {}

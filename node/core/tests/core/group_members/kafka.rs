@@ -88,6 +88,23 @@ fn a_partition_that_the_member_never_received_is_freed_by_its_next_heartbeat() {
 }
 
 #[test]
+fn a_release_counts_though_the_partition_was_granted_and_revoked_again_meanwhile() {
+    let mut coordinator = Coordinator::with_topics(&[("orders", 2)]);
+    let (first, _) = coordinator.send_kafka_heartbeat(&joins("a", None)).unwrap();
+    coordinator.send_kafka_heartbeat(&joins("b", None)).unwrap();
+    let (second, _) =
+        coordinator.send_kafka_heartbeat(&has(kafka_request("a", first), &[0, 1])).unwrap();
+    coordinator.leave("b", false);
+    coordinator.send_kafka_heartbeat(&joins("c", None)).unwrap();
+    let (third, kept) =
+        coordinator.send_kafka_heartbeat(&has(kafka_request("a", second), &[0])).unwrap();
+    assert_eq!(kept, partitions("orders", &[0]));
+    assert_eq!(coordinator.response("c").1, TopicPartitions::new());
+    coordinator.send_kafka_heartbeat(&kafka_request("a", third)).unwrap();
+    assert_eq!(coordinator.response("c").1, partitions("orders", &[1]));
+}
+
+#[test]
 fn a_subscription_counts_though_the_member_missed_the_latest_generation() {
     let mut coordinator = Coordinator::with_topics(&[("orders", 2), ("parcels", 1)]);
     let (first, _) = coordinator.send_kafka_heartbeat(&joins("a", None)).unwrap();

@@ -23,7 +23,7 @@ fn a_group_takes_so_many_members_and_no_more() {
     let full = GroupOutcome::GroupFull { limit: GROUP_MEMBERS_MAX };
     assert_eq!(coordinator.send_heartbeat(&one_more), Err(full.clone()));
     assert_eq!(coordinator.send_kafka_heartbeat(&kafka_join()), Err(full));
-    assert!(coordinator.table.has_room());
+    assert!(coordinator.table.has_spare_capacity());
     let snapshot = coordinator.table.encode_snapshot();
     assert_eq!(GroupTable::decode_snapshot(snapshot), Ok(coordinator.table));
 }

@@ -169,8 +169,12 @@ impl World {
         let restored = GroupTable::decode_snapshot(snapshot).unwrap();
         assert_eq!(restored, self.coordinator.table, "with its account of bytes");
         self.coordinator.table = restored;
-        // Simulates a leader change, which loses all sessions.
+        // Simulates a leader change, which loses all sessions. KIP-848 consumers then get an error,
+        // after which they send every field.
         self.coordinator.sessions = Sessions::default();
+        for known in self.processes.iter_mut().filter_map(|process| process.kafka.as_mut()) {
+            *known = Known::default();
+        }
     }
 
     fn start(&mut self, topics: u8, instance: Option<u8>, slow: bool) {

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::patterns::PatternError;
 use super::sessions::{HeartbeatDecision, read, topic_update};
-use super::{ClusterNode, CoordinatorError, Replica};
+use super::{ClusterNode, CoordinatorError};
 use node_runtime::limits;
 
 /// A ConsumerGroupHeartbeat request. `None` in a field means unchanged.
@@ -74,9 +74,15 @@ impl ClusterNode {
         let session_ms = session_ms.unwrap_or(limits::KAFKA_SESSION_MS);
         let session_ms = session_ms.clamp(*SESSION_MS.start(), *SESSION_MS.end());
         let decide = |table: &GroupTable| {
-            let heartbeat = request.fill_in(table, matched.as_ref(), session_ms, time);
-            if let Some(late) = self.fence_if_stale(&replica, table, &heartbeat) {
-                return HeartbeatDecision::Refused(late);
+            let mut heartbeat = request.fill_in(table, matched.as_ref(), session_ms, time);
+            let coordinator = replica.local_replica().group;
+            let term = replica.raft().summary().term;
+            let now_ms = self.sessions.now_ms();
+            let admitted = self.sessions.with(coordinator, term, |term_state| {
+                term_state.sessions.admit(table, &mut heartbeat, now_ms)
+            });
+            if let Err(fenced) = admitted {
+                return HeartbeatDecision::Refused(fenced);
             }
             HeartbeatDecision::of(table.check_kafka_heartbeat(&heartbeat), || {
                 let topics = topic_update(&self.metadata(), &heartbeat.profile.topics);
@@ -84,27 +90,6 @@ impl ClusterNode {
             })
         };
         self.handle_heartbeat(&request.group, &request.member, decide, deadline).await
-    }
-
-    /// Fences a heartbeat that arrives after a newer one of the same member.
-    fn fence_if_stale(
-        &self,
-        replica: &Replica,
-        table: &GroupTable,
-        heartbeat: &KafkaHeartbeat,
-    ) -> Option<GroupOutcome> {
-        let KafkaHeartbeat { group, member, generation, .. } = heartbeat;
-        let (joined, found) = table.consumer_group(group)?.member(member)?;
-        if !(joined..=found.generation).contains(generation) {
-            return None;
-        }
-        let coordinator = replica.local_replica().group;
-        let term = replica.raft().summary().term;
-        let now_ms = self.sessions.now_ms();
-        let follows = self.sessions.with(coordinator, term, |term_state| {
-            term_state.sessions.follows(group, joined, *generation, now_ms)
-        });
-        (!follows).then_some(GroupOutcome::MemberFenced { current: found.generation })
     }
 
     /// A group's members on the leader of its coordinator; `None` if there is no such group, or it
