@@ -26,12 +26,19 @@ pub struct LogWriterStats {
     pub sync_latency: [u64; SYNC_LATENCY_BUCKETS],
     /// Time that all synced writes took together.
     pub sync_time: Duration,
+    /// The latency of the latest synced write in the last bucket, which has no upper bound.
+    sync_slow_latest: Duration,
 }
 
 impl LogWriterStats {
-    /// The least upper bound of bucket `index`, for a metric's label.
-    pub fn bucket_end(index: usize) -> Duration {
-        Duration::from_micros(1 << index.min(SYNC_LATENCY_BUCKETS - 1))
+    /// The latency to report for the writes in bucket `index`: its upper bound, or for the last
+    /// bucket the latency of its latest write.
+    pub fn bucket_latency(&self, index: usize) -> Duration {
+        Self::bucket_end(index).unwrap_or(self.sync_slow_latest)
+    }
+
+    fn bucket_end(index: usize) -> Option<Duration> {
+        (index < SYNC_LATENCY_BUCKETS - 1).then(|| Duration::from_micros(1 << index))
     }
 }
 
@@ -43,6 +50,7 @@ pub(super) struct Counters {
     bytes: AtomicU64,
     sync_latency: [AtomicU64; SYNC_LATENCY_BUCKETS],
     sync_micros: AtomicU64,
+    sync_slow_latest_micros: AtomicU64,
 }
 
 impl Counters {
@@ -55,6 +63,9 @@ impl Counters {
             let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
             add(&self.syncs, 1);
             add(&self.sync_micros, micros);
+            if LogWriterStats::bucket_end(bucket(micros)).is_none() {
+                self.sync_slow_latest_micros.store(micros, Ordering::Relaxed);
+            }
             add(&self.sync_latency[bucket(micros)], 1);
         }
     }
@@ -70,6 +81,7 @@ impl Counters {
             queue_bytes,
             sync_latency: std::array::from_fn(|index| read(&self.sync_latency[index])),
             sync_time: Duration::from_micros(read(&self.sync_micros)),
+            sync_slow_latest: Duration::from_micros(read(&self.sync_slow_latest_micros)),
         }
     }
 }
@@ -93,14 +105,26 @@ mod tests {
 
     #[test]
     fn a_latency_falls_into_the_bucket_that_ends_above_it() {
-        for micros in [0, 1, 2, 3, 4, 1023, 1024, 1_000_000] {
+        for micros in [0, 1, 2, 3, 4, 1023, 1024, 1_000_000, 8_000_000] {
             let index = bucket(micros);
-            assert!(Duration::from_micros(micros) < LogWriterStats::bucket_end(index));
+            assert!(Some(Duration::from_micros(micros)) < LogWriterStats::bucket_end(index));
             let not_below = index == 0
-                || Duration::from_micros(micros) >= LogWriterStats::bucket_end(index - 1);
+                || Some(Duration::from_micros(micros)) >= LogWriterStats::bucket_end(index - 1);
             assert!(not_below, "{micros} us");
         }
         assert_eq!(bucket(u64::MAX), SYNC_LATENCY_BUCKETS - 1);
+    }
+
+    #[test]
+    fn a_sync_in_the_unbounded_bucket_is_reported_with_its_own_latency() {
+        let counters = Counters::default();
+        for took in [9, 100].map(Duration::from_secs) {
+            counters.wrote(1, 1, Some(took));
+            counters.wrote(1, 1, Some(Duration::from_micros(700)));
+            let stats = counters.read(0, 0);
+            assert_eq!(stats.bucket_latency(SYNC_LATENCY_BUCKETS - 1), took);
+            assert_eq!(stats.bucket_latency(10), Duration::from_micros(1_024));
+        }
     }
 
     #[test]

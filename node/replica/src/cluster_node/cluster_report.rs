@@ -2,7 +2,6 @@
 //! own.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
 
 use bytes::Bytes;
 use node_core::cluster_report::{
@@ -135,7 +134,8 @@ impl RecentSyncs {
         self.0.push_back(stats);
     }
 
-    /// The 99th percentile in microseconds, rounded up to a power of two; `None` without a sync.
+    /// The 99th percentile in microseconds, rounded up to a power of two if it is below 8.4 s;
+    /// `None` without a sync.
     fn p99_us(&self) -> Option<u64> {
         let (first, last) = (self.0.front()?, self.0.back()?);
         let counts: Vec<u64> = last
@@ -151,7 +151,6 @@ impl RecentSyncs {
             seen += count;
             total > 0 && seen >= rank
         })?;
-        let end: Duration = LogWriterStats::bucket_end(bucket);
-        u64::try_from(end.as_micros()).ok()
+        u64::try_from(last.bucket_latency(bucket).as_micros()).ok()
     }
 }

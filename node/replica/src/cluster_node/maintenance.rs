@@ -51,9 +51,9 @@ impl ClusterNode {
         let metrics = &self.node_ctx.metrics.log_writer;
         metrics.syncs.inc_by(now.syncs.saturating_sub(last.syncs));
         metrics.bytes.inc_by(now.bytes.saturating_sub(last.bytes));
-        for (bucket, (now, last)) in now.sync_latency.iter().zip(last.sync_latency).enumerate() {
-            for _ in last..*now {
-                metrics.sync_duration.observe(LogWriterStats::bucket_end(bucket));
+        for (bucket, (count, last)) in now.sync_latency.iter().zip(last.sync_latency).enumerate() {
+            for _ in last..*count {
+                metrics.sync_duration.observe(now.bucket_latency(bucket));
             }
         }
         now
