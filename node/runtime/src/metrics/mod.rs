@@ -231,7 +231,7 @@ impl RaftMetrics {
     fn register(registrar: &mut Registrar<'_>) -> RaftMetrics {
         RaftMetrics {
             leader_changes: registrar
-                .count("raft_leader_changes", "Changes of a group's known leader"),
+                .count("raft_leader_changes", "Times that this node became a group's leader"),
             elections: registrar.count("raft_elections", "Elections called by this node"),
             handed_over: registrar.count("raft_handed_over", "Leaderships given away on purpose"),
             moves_begun: registrar.count("raft_moves_begun", "Moves of replicas begun"),

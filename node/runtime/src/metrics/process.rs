@@ -150,6 +150,14 @@ mod tests {
     }
 
     #[test]
+    fn the_help_of_leader_changes_says_that_only_this_node_s_wins_count() {
+        let directory = tempfile::tempdir().unwrap();
+        let text = Exposition::new(Metrics::new(), directory.path().to_owned()).text();
+        let help = text.lines().find(|line| line.starts_with("# HELP quipu_raft_leader_changes"));
+        assert!(help.unwrap().contains("this node became"), "{help:?}");
+    }
+
+    #[test]
     fn a_scrape_ends_as_openmetrics_wants_and_has_both_parts() {
         let directory = tempfile::tempdir().unwrap();
         let metrics = Metrics::new();
