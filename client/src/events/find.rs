@@ -18,9 +18,6 @@ use crate::record::{ConsumedRecord, TopicPartition};
 /// Number of partitions that are queried concurrently.
 pub(super) const CONCURRENCY_MAX: usize = 32;
 
-/// [`Events::get`] reads no further page of a partition once it has more copies of an id than this.
-const COPIES_MAX: usize = 1_000;
-
 /// A search term for the event index.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sought {
@@ -203,8 +200,8 @@ impl Events {
         &self.partitions
     }
 
-    /// Returns the events with this id: none, one, or several if it was appended more than once. If
-    /// a partition has more than 1,000 of them, later ones may be left out without an error.
+    /// Returns all events with this id: none, one, or several if it was appended more than once.
+    /// [`Client::find`] reads them page by page instead.
     ///
     /// # Errors
     /// Fails if a partition cannot be searched; `STALE_REPLICA` if its index lags too far.
@@ -213,7 +210,7 @@ impl Events {
         let found = stream::iter(0..self.partitions.len()).map(|number| async move {
             let topic_partition = &self.partitions[number];
             let options = FindOptions::default();
-            Ok(self.client.find_all(topic_partition, sought, options, COPIES_MAX).await?.records)
+            Ok(self.client.find_all(topic_partition, sought, options, usize::MAX).await?.records)
         });
         found.buffered(CONCURRENCY_MAX).try_concat().await
     }

@@ -10,6 +10,7 @@
 mod calls;
 mod consuming;
 mod consuming_in_groups;
+mod events;
 mod fake;
 mod group_processing;
 mod groups_and_admin;

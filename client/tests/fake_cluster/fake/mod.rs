@@ -65,6 +65,8 @@ pub(crate) struct State {
     /// Nodes end a read stream after this many requests. With `None`, they don't support read
     /// streams.
     pub(crate) reads_of_a_stream: Option<usize>,
+    /// The number of events that a search finds in each partition, from offset 0 on.
+    pub(crate) events_found: u64,
     pub(crate) refused_for_size: usize,
     /// Nodes act as the first release, without the fields that were added later.
     pub(crate) is_old: bool,

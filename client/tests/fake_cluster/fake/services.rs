@@ -1,6 +1,7 @@
-//! The gRPC services of a fake node. The admin service is in `admin`.
+//! The gRPC services of a fake node. Two of them are in `admin` and `events`.
 
 mod admin;
+mod events;
 
 use std::pin::Pin;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt as _};
 use quipu_proto::v1::admin_server::{Admin, AdminServer};
 use quipu_proto::v1::append_stream_response::Result as StreamResult;
+use quipu_proto::v1::events_server::{Events, EventsServer};
 use quipu_proto::v1::groups_server::{Groups, GroupsServer};
 use quipu_proto::v1::list_offsets_request::Position;
 use quipu_proto::v1::log_server::{Log, LogServer};
@@ -51,6 +53,7 @@ impl FakeCluster {
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         tonic::transport::Server::builder()
             .add_service(log)
+            .add_service(EventsServer::new(node.clone()))
             .add_service(GroupsServer::new(node.clone()))
             .add_service(AdminServer::new(node))
     }
