@@ -136,15 +136,15 @@ impl Worker {
         other
     }
 
-    /// Sleeps for a random time up to `ms_max`, or a twentieth of that during an overload. Loops
-    /// must call this, or a client that is rejected immediately would retry forever at one instant.
+    /// Sleeps for 1 ms to `ms_max`, or to a twentieth of that during an overload. Loops must call
+    /// this, or a client that is rejected immediately would retry forever at one instant.
     pub async fn pause(&mut self, ms_max: u64) {
         sleep(self.draw_pause(ms_max)).await;
     }
 
     fn draw_pause(&mut self, ms_max: u64) -> Duration {
         let ms_max = if self.controls.is_overloaded() { (ms_max / 20).max(1) } else { ms_max };
-        Duration::from_millis(self.rng.u64(0..=ms_max))
+        pause_up_to(ms_max, &mut self.rng)
     }
 
     /// A random partition of the main topic, biased toward low numbers.
@@ -234,9 +234,22 @@ impl Default for WaitGroup {
     }
 }
 
+fn pause_up_to(ms_max: u64, rng: &mut fastrand::Rng) -> Duration {
+    Duration::from_millis(rng.u64(0..=ms_max).max(1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_always_lets_time_pass() {
+        let mut rng = fastrand::Rng::with_seed(0);
+        for ms_max in [0, 1, 2] {
+            let shortest = (0..100).map(|_| pause_up_to(ms_max, &mut rng)).min();
+            assert_eq!(shortest, Some(Duration::from_millis(1)));
+        }
+    }
 
     #[test]
     fn a_record_is_known_by_the_number_it_begins_with() {
