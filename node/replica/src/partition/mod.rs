@@ -30,6 +30,8 @@ mod read_key;
 mod retention;
 mod scan;
 mod select;
+#[cfg(test)]
+mod tests;
 mod time_search;
 mod trim;
 

@@ -80,3 +80,50 @@ impl Source {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use node_core::event_index::{PAGE_POSTINGS_MAX, Role};
+    use node_core::ids::GroupId;
+    use node_storage::memory::MemoryEngine;
+    use node_storage::{Durability, Engine};
+
+    use super::*;
+
+    #[test]
+    fn a_merge_of_several_steps_keeps_every_posting_from_the_log_start_in_order() {
+        let (group, engine) = (GroupId(1_000), Arc::new(MemoryEngine::new()));
+        let store = IndexStore { group, engine: engine.clone() };
+        let postings_of = |offsets: Range<u64>| {
+            let posting = |offset: u64| {
+                Posting::of(Role::Id, &offset.to_be_bytes()).at(offset - offsets.start)
+            };
+            let mut postings = Vec::from_iter(offsets.clone().map(posting));
+            postings.sort_unstable();
+            postings
+        };
+        let step = u64::try_from(limits::EVENT_PAGES_MERGED_AT_ONCE * PAGE_POSTINGS_MAX).unwrap();
+        let (log_start, end) = (600, step + 3_000);
+        let runs = [(0, 100..1_000), (1, 1_000..end)].map(|(number, offsets)| {
+            let (mut writer, mut rows) = (RunWriter::new(group, number), WriteBatch::new());
+            writer.extend(&postings_of(offsets.clone()), &mut rows);
+            writer.finish(&mut rows);
+            engine.write(rows, Durability::Synced).unwrap();
+            Run { number, offsets, postings: writer.postings }
+        });
+
+        let mut merge = Merge::new(&runs, log_start, RunWriter::new(group, 2));
+        let mut rows = WriteBatch::new();
+        assert_eq!(merge.step(&store, &mut rows).unwrap(), None);
+        let merged = merge.step(&store, &mut rows).unwrap();
+        assert_eq!(
+            merged,
+            Some(Run { number: 2, offsets: log_start..end, postings: end - log_start })
+        );
+        engine.write(rows, Durability::Synced).unwrap();
+        let stored = store.pages(2, Posting::default(), usize::MAX).unwrap();
+        assert!(stored.page.postings == postings_of(log_start..end));
+    }
+}

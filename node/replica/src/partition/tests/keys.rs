@@ -1,0 +1,94 @@
+//! Tests reads by key.
+
+use quipu_batch::{BatchBuilder, Compression};
+
+use super::model::KEYS;
+use super::*;
+
+pub(super) fn after(key: &str, after_version: u64) -> KeyQuery {
+    KeyQuery {
+        key: key.to_owned().into(),
+        after_version,
+        bytes_max: limits::FETCH_BYTES_DEFAULT,
+        level: Level::Linearizable,
+        deadline: deadline(),
+    }
+}
+
+/// Compares a read with the model's records below the high watermark that readers see.
+async fn check(Fixture { partition, model, .. }: &Fixture, query: KeyQuery) {
+    let end = partition.view().high_watermark;
+    let visible = model.records.iter().take_while(|stored| stored.offset < end);
+    let all = visible.filter(|stored| stored.record.key.as_ref() == Some(&query.key));
+    let all = Vec::from_iter((1_u64..).zip(all));
+    let memory = &mut Reservation::unshared();
+    let read = partition.read_key(query.clone(), memory).await;
+
+    let deleted = all.iter().rfind(|(_, stored)| stored.offset < model.log_start);
+    if let Some((gone, _)) = deleted.filter(|(version, _)| *version > query.after_version) {
+        assert!(
+            matches!(read, Err(ReadError::KeyGone { version }) if version == *gone),
+            "{read:?}"
+        );
+        return;
+    }
+    let wanted = (query.after_version + 1)..=(query.after_version + limits::KEY_RECORDS_MAX);
+    let mut wanted = all.iter().filter(|(version, _)| wanted.contains(version)).peekable();
+    let first = wanted.peek().copied();
+    let mut builder = BatchBuilder::new(Compression::None, query.bytes_max);
+    let fitting = wanted.take_while(|(_, stored)| builder.push(&stored.record).is_ok());
+    let mut expected = Vec::from_iter(fitting);
+    if expected.is_empty() {
+        expected.extend(first);
+    }
+
+    let read = read.unwrap();
+    assert_eq!(read.version, all.last().map_or(0, |(version, _)| *version));
+    assert_eq!(read.offsets, Vec::from_iter(expected.iter().map(|(_, stored)| stored.offset)));
+    assert_eq!(memory.bytes(), read.record_set.len());
+    let batches = quipu_batch::split(read.record_set).map(Result::unwrap);
+    let records = batches.flat_map(|batch| quipu_batch::decode(batch).unwrap());
+    let expected = expected.iter().map(|(_, stored)| stored.record.clone());
+    assert!(records.map(|read| read.record).eq(expected));
+}
+
+#[test]
+fn a_read_by_key_returns_the_next_versions_that_fit_or_says_which_are_gone() {
+    with_histories(6, async |fixture, rng| {
+        for key in (0..=KEYS).map(|key| key.to_string()) {
+            let has_key = |record: &Record| record.key.as_deref() == Some(key.as_bytes());
+            let versions = fixture.model.records.iter().filter(|stored| has_key(&stored.record));
+            let version = u64::try_from(versions.count()).unwrap();
+            for after_version in [rng.u64(..=version), version.saturating_sub(rng.u64(..3))] {
+                let bytes_max = 1 << rng.u8(6..16);
+                check(fixture, KeyQuery { bytes_max, ..after(&key, after_version) }).await;
+            }
+        }
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_history_is_read_in_pages_and_not_beyond_the_published_end() {
+    let mut fixture = Fixture::start(indexed()).await;
+    let other = Record { key: Some("other".into()), ..event(0, 0) };
+    let batch = Batch::of(vec![event(0, 0); 50].into_iter().chain([other]));
+    for _ in 0..18 {
+        fixture.append(&vec![batch.clone(); 5]).await;
+    }
+    // The first page ends exactly at a skip point, and the second between two.
+    for after_version in [0, 100] {
+        check(&fixture, after("k", after_version)).await;
+    }
+    fixture.trim(600).await;
+    for after_version in [0, 4_499] {
+        check(&fixture, after("k", after_version)).await;
+    }
+    // A key's head is ahead of the view between the apply of an entry and its publication.
+    for end in [1_100, 1_044, 700] {
+        fixture.partition.shared.view.send_modify(|view| view.high_watermark = end);
+        for after_version in [0, 589] {
+            check(&fixture, KeyQuery { level: Level::Committed, ..after("k", after_version) })
+                .await;
+        }
+    }
+}
