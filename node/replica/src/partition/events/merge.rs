@@ -88,7 +88,7 @@ mod tests {
     use node_core::event_index::{PAGE_POSTINGS_MAX, Role};
     use node_core::ids::GroupId;
     use node_storage::memory::MemoryEngine;
-    use node_storage::{Durability, Engine};
+    use node_storage::{Durability, Engine, Space, keys};
 
     use super::*;
 
@@ -125,5 +125,12 @@ mod tests {
         engine.write(rows, Durability::Synced).unwrap();
         let stored = store.pages(2, Posting::default(), usize::MAX).unwrap();
         assert!(stored.page.postings == postings_of(log_start..end));
+
+        // A page that is missing between two others must not be skipped.
+        let second_bound = stored.page.postings[2 * PAGE_POSTINGS_MAX - 1];
+        let mut rows = WriteBatch::new();
+        rows.delete(Space::State, keys::event_page(group, 2, second_bound.0));
+        engine.write(rows, Durability::Synced).unwrap();
+        assert!(store.pages(2, Posting::default(), 2).is_err());
     }
 }

@@ -155,6 +155,7 @@ fn a_replica_that_restarts_or_is_rebuilt_from_a_checkpoint_equals_the_original()
             restarted = Machine::open(restarted.engine, &config);
             let (view, heads) = (original.view(), original.heads());
             assert_eq!((&restarted.view(), &restarted.heads()), (&view, &heads));
+            assert_eq!(restarted.shared.index.read_at(view.high_watermark), Ok(None));
             log.push(Entry { command, outcome, view, heads });
             if start.is_some() {
                 rebuild(&mut original, &log, &config, rng);

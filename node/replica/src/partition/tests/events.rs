@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use node_core::event_index::{Catalog, Role};
-use node_storage::{Engine, ScanLimit, Space, keys, row};
+use node_core::event_index::{Catalog, Page, Posting, Role};
+use node_storage::{Durability, Engine, ScanLimit, Space, WriteBatch, keys, row};
 use quipu_batch::{Header, names};
 
 use super::model::{IDS, Stored};
@@ -116,9 +116,9 @@ async fn a_missing_page_is_noticed_and_the_index_is_built_again() {
         let mut fixture = many_copies().await;
         let (all, limit) = (keys::event_runs(GROUP, 0..u64::MAX), ScanLimit::items(5));
         let (key, _) = fixture.engine.scan(Space::State, &all, limit).unwrap().remove(missing);
-        let mut rows = node_storage::WriteBatch::new();
+        let mut rows = WriteBatch::new();
         rows.delete(Space::State, key);
-        fixture.engine.write(rows, node_storage::Durability::Synced).unwrap();
+        fixture.engine.write(rows, Durability::Synced).unwrap();
         fixture.restart().await;
 
         let causes = (0..1_200).step_by(10).map(|cause| (Role::Cause, cause.to_string().into()));
@@ -137,11 +137,19 @@ async fn a_missing_page_is_noticed_and_the_index_is_built_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_topic_is_indexed_only_once_it_asks_for_it_and_then_from_its_start() {
-    let mut fixture = Fixture::start(TopicConfig::default()).await;
-    fixture.append(&[Batch::of([event(0, 0)])]).await;
+async fn a_topic_is_indexed_only_once_it_asks_for_it_and_then_from_its_log_start() {
+    let mut config = TopicConfig::default();
+    config.checkpoint_list.bytes = 1;
+    let mut fixture = Fixture::start(config).await;
+    for _ in 0..2 {
+        fixture.append(&[Batch::of([event(0, 0)])]).await;
+    }
+    fixture.trim(1).await;
+    fixture.partition.retain().await;
+    fixture.restart().await;
     let found = fixture.partition.find(&by_id(0), &mut Reservation::unshared()).await.unwrap();
-    assert_eq!((found.next_offset, found.high_watermark), (0, 1));
+    assert_eq!((found.next_offset, found.high_watermark), (1, 2));
+    assert_eq!(row::get(&*fixture.engine, &keys::event_catalog(GROUP)), Ok(None));
     let mut config = fixture.partition.config();
     config.events.indexed = true;
     fixture.partition.set_config(config);
@@ -150,4 +158,19 @@ async fn a_topic_is_indexed_only_once_it_asks_for_it_and_then_from_its_start() {
     fixture.append(&[Batch::of([event(0, 0)])]).await;
     assert_eq!(check(&fixture, by_id(0)).await, [2]);
     assert!(started.elapsed() < limits::EVENT_INDEX_PAUSE, "a waiting search ends the pause");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_candidate_whose_hash_only_collides_is_not_returned() {
+    let mut config = indexed();
+    config.checkpoint_list.bytes = 1;
+    let mut fixture = Fixture::start(config).await;
+    fixture.append(&[Batch::of([event(0, 0)])]).await;
+    let run = settled_catalog(&fixture).await.runs[0].number;
+    let page = Page { first: Posting(0), postings: vec![Posting::of(Role::Id, b"other")] };
+    let mut rows = WriteBatch::new();
+    row::put(&mut rows, keys::event_page(GROUP, run, Posting::END.0), &page.encode());
+    fixture.engine.write(rows, Durability::Synced).unwrap();
+    let terms = vec![(Role::Id, "other".into())];
+    assert_eq!(check(&fixture, FindQuery { terms, ..by_id(0) }).await, [0]);
 }

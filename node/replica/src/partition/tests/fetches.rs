@@ -112,21 +112,25 @@ async fn a_fetch_waits_for_its_minimum_but_not_beyond_its_time_or_its_limit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_free_memory_only_the_first_fetch_of_a_response_waits() {
-    let mut fixture = Fixture::start(TopicConfig::default()).await;
-    fixture.append(&[Batch::of([event(0, limits::SMALL_ANSWER_BYTES_MAX)])]).await;
+async fn without_free_memory_only_the_first_read_of_a_response_waits() {
+    let mut fixture = Fixture::start(indexed()).await;
+    for bytes in [0, limits::SMALL_ANSWER_BYTES_MAX] {
+        fixture.append(&[Batch::of([event(0, bytes)])]).await;
+    }
     let partition = &fixture.partition;
     let node = ReadMemory::new(GaugeMetric::default());
     let reservation = || node.reservation(limits::READ_WAIT_MAX);
     let mut other = reservation();
     other.resize(limits::READ_MEMORY_BYTES);
 
-    let timed_out = partition.fetch_within(query(0, 1), &mut reservation()).await;
+    let timed_out = partition.fetch_within(query(1, 1), &mut reservation()).await;
     assert!(matches!(timed_out, Err(ReadError::Fault(BatchReadError::NoMemory(_)))));
+    let by_key = partition.read_key(super::keys::after("k", 0), &mut reservation()).await;
+    assert_eq!(by_key.unwrap().offsets, [0]);
     let mut memory = reservation();
     memory.resize(10);
-    let skipped = partition.fetch_within(query(0, 1), &mut memory).await.unwrap();
-    assert_eq!((skipped.record_set.len(), skipped.next_offset), (0, 0));
+    let skipped = partition.fetch_within(query(1, 1), &mut memory).await.unwrap();
+    assert_eq!((skipped.record_set.len(), skipped.next_offset), (0, 1));
 
     memory.resize(0);
     let release = async {
@@ -135,9 +139,9 @@ async fn without_free_memory_only_the_first_fetch_of_a_response_waits() {
         }
         other.resize(0);
     };
-    let (first, ()) = tokio::join!(partition.fetch_within(query(0, 1), &mut memory), release);
+    let (first, ()) = tokio::join!(partition.fetch_within(query(1, 1), &mut memory), release);
     let bytes = first.unwrap().record_set.len();
-    partition.fetch_within(query(0, 1), &mut memory).await.unwrap();
+    partition.fetch_within(query(1, 1), &mut memory).await.unwrap();
     assert!(bytes > limits::SMALL_ANSWER_BYTES_MAX);
     assert_eq!(memory.bytes(), 2 * bytes);
 }
@@ -158,14 +162,19 @@ async fn a_fetch_removes_duplicates_from_a_limited_number_of_batches() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_damaged_index_record_fails_the_fetch() {
-    let mut fixture = Fixture::start(TopicConfig::default()).await;
+async fn a_damaged_index_record_fails_the_reads_that_begin_at_it() {
+    let mut fixture = Fixture::start(indexed()).await;
     for _ in 0..2 {
         fixture.append(&[Batch::of([event(0, 1)])]).await;
     }
     fixture.restart().await;
+    let (partition, memory) = (&fixture.partition, &mut Reservation::unshared());
+    assert_eq!(partition.find(&events::by_id(0), memory).await.unwrap().next_offset, 2);
     assert!(fixture.engine.damage(Space::State, &keys::index(GROUP, 1), Damage::Unreadable));
-    assert_eq!(fixture.partition.fetch(query(0, 1)).await.unwrap().next_offset, 1);
-    let failed = fixture.partition.fetch(query(1, 1)).await;
-    assert!(matches!(failed, Err(ReadError::Fault(BatchReadError::Index(_)))), "{failed:?}");
+    assert_eq!(partition.fetch(query(0, 1)).await.unwrap().next_offset, 1);
+    assert_eq!(partition.find(&events::by_id(0), memory).await.unwrap().next_offset, 1);
+    let fetched = partition.fetch(query(1, 1)).await.map(drop);
+    for failed in [fetched, partition.find(&events::by_id(1), memory).await.map(drop)] {
+        assert!(matches!(failed, Err(ReadError::Fault(BatchReadError::Index(_)))), "{failed:?}");
+    }
 }

@@ -6,6 +6,8 @@ use quipu_cel::Filter;
 use super::model::{IDS, KEYS, Stored};
 use super::*;
 
+type Predicate<'a> = &'a dyn Fn(&Record) -> bool;
+
 async fn select(fixture: &Fixture, filter: &str, query: FetchQuery) -> Result<Selected, ReadError> {
     let (filter, memory) = (Filter::new(filter).unwrap(), &mut Reservation::unshared());
     let selected = fixture.partition.select(query, &filter, 7, memory).await?;
@@ -21,7 +23,7 @@ fn the_pages_of_a_filtered_read_have_exactly_the_matching_records() {
         let ms = rng.i64(1_000_000..=i64::try_from(fixture.now_ms()).unwrap());
         let since =
             format!("1970-01-01T00:{:02}:{:02}.{:03}Z", ms / 60_000, ms / 1_000 % 60, ms % 1_000);
-        let filters: [(String, &dyn Fn(&Record) -> bool); 3] = [
+        let filters: [(String, Predicate<'_>); 3] = [
             (format!("key == '{key}' || id == '{id}'"), &|record| {
                 record.key.as_deref() == Some(key.as_bytes())
                     || record.header(names::ID).unwrap() == id.as_bytes()
@@ -113,4 +115,15 @@ async fn a_read_stops_before_a_malformed_batch_and_the_next_one_reports_it() {
     }
     let found = partition.find(&events::by_id(0), memory).await.unwrap().picking.records;
     assert_eq!(Vec::from_iter(found.iter().map(|one| one.offset)), [0, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_filter_does_not_trust_the_timestamp_of_an_unvalidated_header() {
+    let mut fixture = Fixture::start(TopicConfig::default()).await;
+    let mut batch = Batch::of([event(0, 0), event(5_000, 0)]);
+    batch.bytes = quipu_batch::with_max_timestamp(&batch.bytes, 0);
+    fixture.append(&[batch]).await;
+    let filter = "time > timestamp('1970-01-01T00:00:01Z')";
+    let selected = select(&fixture, filter, query(0, 1 << 10)).await.unwrap();
+    Stored::assert_picked(fixture.model.kept_from(1), &selected.picking.records);
 }

@@ -77,7 +77,7 @@ impl Fixture {
     async fn open(config: TopicConfig, engine: Arc<MemoryEngine>, host: Arc<Host>) -> Self {
         let (cluster_id, metrics) = (Uuid::nil(), Arc::new(Metrics::new()));
         let peers = Arc::new(Peers::new(host.clone()));
-        let writer = LogWriter::on_task(engine.clone(), SyncDelay::fixed(Duration::ZERO));
+        let writer = LogWriter::on_task(engine.clone(), SyncDelay::fixed(engine.sync_delay()));
         let groups = GroupContext {
             cluster_id,
             engine: engine.clone(),
@@ -86,7 +86,7 @@ impl Fixture {
             repair: host.clone(),
             metrics: metrics.clone(),
             timing: RaftTiming::from(&NodeConfig::default()),
-            entries_kept: 0,
+            entries_kept: limits::TABLE_ENTRIES_KEPT,
         };
         let how = OpenLog { keeps_committed: false, repairs: false };
         let log = open_log(&groups, GROUP, how).await.unwrap();
@@ -170,8 +170,15 @@ impl Fixture {
         self.validates |= rng.u8(..20) == 0;
         match rng.u8(..24) {
             0 => self.trim(rng.u64(..=self.model.end())).await,
-            // Frees what was trimmed, and deletes no more, because the topic has no limits.
-            1 | 2 => self.partition.retain().await,
+            1 | 2 => {
+                // The topic has no limits, so retention frees only what was trimmed.
+                let PartitionView { checkpoints, log_start, .. } = self.partition.view();
+                let ends = checkpoints.iter().map(|checkpoint| checkpoint.next_offset);
+                let passed = ends.take(limits::KEYED_CHECKPOINTS_PASSED_MAX);
+                let freed_end = passed.filter(|end| *end <= log_start).max();
+                self.partition.retain().await;
+                assert_eq!(self.partition.view().stored_from, freed_end.unwrap_or(0));
+            }
             3 => {
                 self.reopen(rng.usize(..4)).await;
                 self.elect().await;

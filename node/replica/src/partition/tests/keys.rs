@@ -79,10 +79,6 @@ async fn a_long_history_is_read_in_pages_and_not_beyond_the_published_end() {
     for after_version in [0, 100] {
         check(&fixture, after("k", after_version)).await;
     }
-    fixture.trim(600).await;
-    for after_version in [0, 4_499] {
-        check(&fixture, after("k", after_version)).await;
-    }
     // A key's head is ahead of the view between the apply of an entry and its publication.
     for end in [1_100, 1_044, 700] {
         fixture.partition.shared.view.send_modify(|view| view.high_watermark = end);
@@ -90,5 +86,9 @@ async fn a_long_history_is_read_in_pages_and_not_beyond_the_published_end() {
             check(&fixture, KeyQuery { level: Level::Committed, ..after("k", after_version) })
                 .await;
         }
+    }
+    fixture.trim(600).await;
+    for after_version in [0, 4_499] {
+        check(&fixture, after("k", after_version)).await;
     }
 }

@@ -56,6 +56,8 @@ async fn a_sole_leader_is_never_stale_and_only_linearizable_reads_take_a_read_in
 async fn a_linearizable_read_waits_for_a_leader_and_for_what_a_power_cut_left_unapplied() {
     let mut fixture = Fixture::start(TopicConfig::default()).await;
     fixture.append(&[Batch::of([event(0, 1)])]).await;
+    // With a slow disk, a new leader has a read index long before it applies anything.
+    fixture.engine.set_sync_delay(limits::READ_INDEX_RETRY * 5);
     fixture.reopen(0).await;
     assert_eq!(fixture.partition.view().high_watermark, 0);
     let (fetched, ()) = tokio::join!(fixture.partition.fetch(query(0, 1)), fixture.elect());

@@ -1,7 +1,8 @@
 //! Tests when the leader moves the log start, and that the space before it is freed.
 
 use node_core::partition::retention::Retention;
-use node_storage::{Engine, ScanLimit, Space, keys};
+use node_runtime::metrics::GaugeMetric;
+use node_storage::{Engine, KeyRange, ScanLimit, Space, keys};
 
 use super::*;
 
@@ -67,14 +68,55 @@ async fn an_idle_partition_loses_its_last_records_and_their_entries_but_only_by_
             fixture.elect().await;
         }
     }
-    let is_stored =
-        |space, range| !fixture.engine.scan(space, &range, ScanLimit::items(1)).unwrap().is_empty();
+    wait_until_purged(&fixture, entry).await;
+    assert!(!is_stored(&fixture, Space::State, &keys::indexes(GROUP)));
+}
+
+fn is_stored(fixture: &Fixture, space: Space, range: &KeyRange) -> bool {
+    !fixture.engine.scan(space, range, ScanLimit::items(1)).unwrap().is_empty()
+}
+
+async fn wait_until_purged(fixture: &Fixture, entry: u64) {
     let until = deadline();
-    while is_stored(Space::Log, keys::log_through(GROUP, entry)) {
-        assert!(Instant::now() < until, "the entry is not purged");
+    while is_stored(fixture, Space::Log, &keys::log_through(GROUP, entry)) {
+        assert!(Instant::now() < until, "entry {entry} is not purged");
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
-    assert!(!is_stored(Space::State, keys::indexes(GROUP)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_read_whose_entry_is_purged_while_it_waits_answers_from_the_new_log_start() {
+    let mut config = indexed();
+    config.checkpoint_list.bytes = 1;
+    let mut fixture = Fixture::start(config).await;
+    for _ in 0..2 {
+        fixture.append(&[Batch::of([event(0, limits::SMALL_ANSWER_BYTES_MAX)])]).await;
+    }
+    let partition = fixture.partition.clone();
+    let node = ReadMemory::new(GaugeMetric::default());
+    let [mut other, mut first, mut second, mut third, mut fourth] =
+        [(); 5].map(|()| node.reservation(limits::READ_WAIT_MAX));
+    other.resize(limits::READ_MEMORY_BYTES);
+    let purge = async {
+        // The paused clock advances only when all four reads wait for memory.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        fixture.trim(1).await;
+        partition.retain().await;
+        wait_until_purged(&fixture, fixture.model.at(0).entry.index).await;
+        other.resize(0);
+    };
+    let by_id = events::by_id(0);
+    let (fetched, by_key, by_time, found, ()) = tokio::join!(
+        Box::pin(partition.fetch_within(query(0, 1), &mut first)),
+        Box::pin(partition.read_key(super::keys::after("k", 0), &mut second)),
+        Box::pin(partition.find_offset(times::search(OffsetPosition::EventTime(0)), &mut third)),
+        Box::pin(partition.find(&by_id, &mut fourth)),
+        purge,
+    );
+    assert!(matches!(fetched, Err(ReadError::OutOfRange { log_start: 1, .. })));
+    assert!(matches!(by_key, Err(ReadError::KeyGone { version: 1 })));
+    assert_eq!(by_time.unwrap().offset, 1);
+    model::Stored::assert_picked(fixture.model.kept_from(1), &found.unwrap().picking.records);
 }
 
 #[tokio::test(start_paused = true)]

@@ -39,11 +39,8 @@ fn a_search_by_timestamp_finds_the_first_record_that_reaches_it() {
                 1 => (OffsetPosition::EventTime(greatest_ms + 1), greatest_ms + 1),
                 _ => (OffsetPosition::EventTime(near_ms), near_ms),
             };
-            let found = if rng.bool() {
-                search_in_steps(partition, position).await.0
-            } else {
-                partition.find_offset(search(position), &mut Reservation::unshared()).await.unwrap()
-            };
+            let memory = &mut Reservation::unshared();
+            let found = partition.find_offset(search(position), memory).await.unwrap();
             let first = model.kept_from(0).find(|stored| stored.record.timestamp_ms >= target_ms);
             let expected = first.map(|Stored { offset, record, entry, .. }| TimedRecord {
                 offset: *offset,
@@ -116,4 +113,14 @@ async fn an_unvalidated_log_is_scanned_only_once_even_across_a_restart() {
     fixture.restart().await;
     let (found, attempts) = search_in_steps(&fixture.partition, position).await;
     assert_eq!((found.offset, attempts), (32, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_trimmed_record_does_not_have_the_greatest_timestamp() {
+    let mut fixture = Fixture::start(TopicConfig::default()).await;
+    fixture.validates = true;
+    fixture.append(&[Batch::of([event(100, 0), event(5, 0)]), Batch::of([event(7, 0)])]).await;
+    fixture.trim(1).await;
+    let (found, _) = search_in_steps(&fixture.partition, OffsetPosition::GreatestTime).await;
+    assert_eq!(found.offset, 2);
 }
