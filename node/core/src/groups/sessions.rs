@@ -88,15 +88,24 @@ impl Sessions {
         }
         session.acked = heartbeat.generation;
         heartbeat.owned = heartbeat.owned.take().or(session.may_own.take());
-        if heartbeat.generation < member.generation
-            && let Some(mut may_own) = heartbeat.owned.clone()
-        {
-            for (topic, partitions) in consumer_group.assigned(joined) {
-                may_own.entry(topic).or_default().extend(partitions);
-            }
-            session.may_own = Some(may_own);
+        if heartbeat.generation < member.generation {
+            session.may_own.clone_from(&heartbeat.owned);
         }
         Ok(())
+    }
+
+    /// Records the assignment in a response to a member, which may take those partitions at once.
+    pub fn record_assignment(
+        &mut self,
+        group: &GroupName,
+        joined: Generation,
+        assigned: &TopicPartitions,
+    ) {
+        let session = self.groups.get_mut(group).and_then(|members| members.get_mut(&joined));
+        let Some(may_own) = session.and_then(|session| session.may_own.as_mut()) else { return };
+        for (topic, partitions) in assigned {
+            may_own.entry(topic.clone()).or_default().extend(partitions);
+        }
     }
 
     /// Whether a scan could find an expired member: some membership has changed since the last

@@ -58,6 +58,8 @@ pub(crate) struct BatchRun {
     pub next_offset: u64,
     /// The leader has compared the header of each batch with its records.
     pub is_validated: bool,
+    /// A batch lost duplicates, whose timestamps its header still includes.
+    pub is_deduplicated: bool,
 }
 
 /// The batches that a read will return, computed from the index before any entry is read.
@@ -281,7 +283,7 @@ fn assemble(plan: &Plan, entries: &[LogCommandBytes]) -> Result<BatchRun, BatchR
     let mut next_offset = wanted.offset;
     let bytes = cut(out.freeze(), wanted.bytes_max, &mut next_offset);
     let is_validated = entries.first().is_some_and(|entry| is_validated(&entry.bytes));
-    Ok(BatchRun { bytes, next_offset, is_validated })
+    Ok(BatchRun { bytes, next_offset, is_validated, is_deduplicated: plan.deduplicated > 0 })
 }
 
 /// Commands of version 2 need a feature level at which every leader validates batches.

@@ -194,7 +194,10 @@ impl Coordinator {
                 assert!(matches!(outcome, GroupOutcome::HeartbeatAccepted { .. }), "{outcome:?}");
             }
         }
-        Ok(self.response(&request.id))
+        let response = self.response(&request.id);
+        let (joined, _) = self.consumer_group().member(&member(&request.id)).expect("a member");
+        self.sessions.record_assignment(&group(), joined, &response.1);
+        Ok(response)
     }
 
     pub(crate) fn join(&mut self, id: &str, profile: MemberProfile) -> Response {

@@ -229,12 +229,15 @@ impl ClusterNode {
         member: &MemberId,
         instance: Option<&InstanceId>,
     ) -> Result<Result<Assignment, GroupOutcome>, CoordinatorError> {
-        let replica = self.leader_coordinator(group)?.0;
+        let (replica, term) = self.leader_coordinator(group)?;
         let assignment = read(&replica, |table| {
             let removed = || table.why_removed(group, instance);
             let consumer_group = table.consumer_group(group).ok_or_else(removed)?;
             let (joined, found) = consumer_group.member(member).ok_or_else(removed)?;
             let assigned = consumer_group.assigned(joined);
+            self.sessions.with(replica.local_replica().group, term, |term_state| {
+                term_state.sessions.record_assignment(group, joined, &assigned);
+            });
             let moves = !consumer_group.giving_up(joined).is_empty()
                 || !consumer_group.waiting_for(joined).is_empty();
             let id = |topic: &TopicName| Some((topic.clone(), table.topics().get(topic)?.id));

@@ -31,11 +31,7 @@ fn a_search_by_timestamp_finds_the_first_record_that_reaches_it() {
         for _ in 0..8 {
             let near_ms = rng.choice(&times).unwrap_or(&0) + rng.i64(0..=1);
             let (position, target_ms) = match rng.u8(..6) {
-                // A batch's header keeps the timestamp of a removed duplicate, which can make this
-                // search find nothing.
-                0 if !partition.config().events.ids_unique => {
-                    (OffsetPosition::GreatestTime, greatest_ms)
-                }
+                0 => (OffsetPosition::GreatestTime, greatest_ms),
                 1 => (OffsetPosition::EventTime(greatest_ms + 1), greatest_ms + 1),
                 _ => (OffsetPosition::EventTime(near_ms), near_ms),
             };
