@@ -92,7 +92,7 @@ impl Fixture {
         let log = open_log(&groups, GROUP, how).await.unwrap();
         let (machine, shared) =
             PartitionMachine::open(GROUP, engine.clone(), config.checkpoint_list).unwrap();
-        let raft = Box::pin(open_group(&groups, GROUP, REPLICA, log, Box::new(machine))).await;
+        let raft = open_group(&groups, GROUP, REPLICA, log, Box::new(machine)).await;
         let raft = Arc::new(raft.unwrap());
         let liveness = Liveness::new(LivenessParts {
             me: NodeUuid(Uuid::nil()),
