@@ -85,8 +85,8 @@ impl GroupLog {
                 return Err(invalid_data(unrepaired));
             };
             self.write_state().unrepaired = None;
-            // If the entry was truncated or the log was closed meanwhile, the read that started earlier
-            // still gets the entry, but it is not stored.
+            // If the entry was truncated or the log was closed meanwhile, the read that started
+            // earlier still gets the entry, but it is not stored.
             if let Some(queued) = self.queue_repaired(index, &stored, truncations) {
                 match written(queued).await {
                     Err(_) if self.is_closed() => {}
