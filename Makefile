@@ -23,6 +23,7 @@ build: deps ## release binaries: quipud (node) and quipu (command line)
 dist: deps ## the same with full link-time optimisation, for packages and benchmarks
 	cargo build --locked --profile dist --package quipud --package quipu --bins
 
+package: export QUIPU_DEPS_PACKAGE = 1
 package: dist ## target/package: a .deb and a .tar.gz with both programs
 	bash scripts/package/build.sh $(TARGET_DIR)/dist
 
@@ -36,6 +37,7 @@ test: deps ## unit, integration and documentation tests, and a short simulation
 	@bash scripts/test.sh
 
 # Dev builds too. `cargo install` comes in the same test.
+test-package: export QUIPU_DEPS_PACKAGE = 1
 test-package: deps ## install the package on a bare Debian, use it, remove it
 	cargo build --locked --workspace --bins
 	bash scripts/package/test.sh $(TARGET_DIR)/debug

@@ -44,7 +44,8 @@ changed_files() {
 # Chooses one suite by the commit, and those that the changes select while there is time.
 choose_suites() {
   local changed suite name seconds paths rotating left=$SUITE_SECONDS_MAX
-  changed=$(changed_files)
+  # Without a repository, as in a source archive, every suite counts as changed.
+  if [ -e .git ]; then changed=$(changed_files); else changed=Cargo.lock; fi
   mapfile -t rotating < <(printf '%s\n' "${SUITES[@]}" | grep -v ' full ')
   read -r name seconds _ <<<"${rotating[SEED / 1000 % ${#rotating[@]}]}"
   chosen=("$name")

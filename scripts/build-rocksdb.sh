@@ -81,7 +81,7 @@ write_config() {
   {
     echo '# Written by scripts/build-rocksdb.sh (make deps). Delete it to let cargo build RocksDB.'
     echo '[env]'
-    echo "ROCKSDB_LIB_DIR = '$library'"
+    echo "ROCKSDB_LIB_DIR = '''$library'''"
     echo "ROCKSDB_STATIC = '1'"
     # libclang without its own headers (Debian's libclang1-*): the C compiler's serve as well.
     if [ "${QUIPU_LIBCLANG_HEADERS:-yes}" = no ]; then

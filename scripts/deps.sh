@@ -41,6 +41,7 @@ missing_packages() {
   have make || echo make
   have flock || echo util-linux
   [ -n "$(find_libclang)" ] || echo libclang-dev
+  if [ -n "${QUIPU_DEPS_PACKAGE:-}" ] && have dpkg-deb; then have dpkg-shlibdeps || echo dpkg-dev; fi
 }
 
 install_missing() {
@@ -67,7 +68,7 @@ install_missing() {
 
 if ! have cargo; then
   rust_version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-  echo "deps: no cargo; install Rust $rust_version or newer" >&2
+  echo "deps: no cargo; install Rust $rust_version or newer, with rustup" >&2
   exit 1
 fi
 # On other systems the compilers are the user's business, and cargo says what it lacks.

@@ -9,9 +9,9 @@ use crate::local::ports;
 pub(crate) const COMMANDS: &str = "  \
   quipu demo                                    see a cluster lose its leader, but no record
   quipu cluster up                              start three nodes on this machine
-  quipu topic create orders                     create a topic
-  echo placed | quipu append orders --key o-1   append a record
-  quipu read orders                             read all records";
+  quipu topic create trades                     create a topic
+  echo placed | quipu append trades --key t-1   append a record
+  quipu read trades                             read all records";
 
 /// Returns the text that `quipu` prints without arguments.
 pub(crate) fn overview() -> String {
@@ -48,9 +48,9 @@ pub(crate) fn after_up(global: &GlobalArgs, nodes: usize) -> String {
     };
     format!(
         "Next, type:\n  \
-         {quipu} topic create orders -p 6\n  \
-         echo placed | {quipu} append orders --key o-1\n  \
-         {quipu} read orders\n\
+         {quipu} topic create trades -p 6\n  \
+         echo placed | {quipu} append trades --key t-1\n  \
+         {quipu} read trades\n\
          {kill}  \
          {quipu} cluster down         # keeps the data, unless you add --delete-data"
     )

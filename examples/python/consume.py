@@ -7,7 +7,7 @@ def handle_event(event):
     print(event, flush=True)
 
 
-consumer = KafkaConsumer('event', group_id='event_group', auto_offset_reset='earliest')
+consumer = KafkaConsumer(group_id='event_group', auto_offset_reset='earliest')
 consumer.subscribe(['event_topic'])
 for event in consumer:
     handle_event(json.loads(event.value.decode('utf-8')))

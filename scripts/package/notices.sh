@@ -12,7 +12,7 @@ crate_folders() {
     --prefix none --format '{p}' |
     awk 'NF == 2 { print "/" $1 "-" substr($2, 2) "/Cargo.toml" }' | sort -u |
     grep -F -f - <(cargo metadata --format-version 1 --locked |
-      grep -o '"manifest_path":"[^"]*"' | cut -d '"' -f 4) | xargs -n 1 dirname
+      grep -o '"manifest_path":"[^"]*"' | cut -d '"' -f 4) | xargs -d '\n' -n 1 dirname
 }
 
 # Prints the licence files in a folder, also of C sources that came with it.

@@ -3,7 +3,8 @@
 //! Clients notice a wrong checkpoint only if a replica is built from exactly that one, and only
 //! until later entries overwrite the wrong part. So after a run, this check makes a snapshot of
 //! each checkpoint on each disk, installs it on an empty disk, and compares the states right there.
-//! It uses the node's own state machine for all of that.
+//! The new replica then applies the log up to the next checkpoint, restarts there, and makes a
+//! snapshot in turn. The node's own state machine does all of that. The event index is not compared.
 
 use std::sync::Arc;
 
@@ -59,8 +60,11 @@ fn check_partition(disk: &MemoryEngine, group: GroupId) -> anyhow::Result<u64> {
         // The entries up to the checkpoint at the log start are deleted.
         if stored.start_checkpoint() != Some(*checkpoint) {
             replayed.replay(disk, position.index)?;
-            compare(replayed.machine.state(), rebuilt.machine.state())
+            let expected = replayed.machine.state().clone();
+            compare(&expected, rebuilt.machine.state())
                 .with_context(|| format!("a replica built from the checkpoint at {position}"))?;
+            compare(&expected, replayed.rebuild_from(checkpoint)?.machine.state())
+                .with_context(|| format!("a copy of a new replica, at {position},"))?;
         }
         replayed = rebuilt;
     }
@@ -115,24 +119,34 @@ impl Replica {
     fn rebuild_from(&mut self, checkpoint: &CheckpointSummary) -> anyhow::Result<Self> {
         let command = LogCommand::AdvanceStart(advance_to(Some(checkpoint))).encode();
         self.machine.apply_command(next_position(self.machine.state()), command)?;
-        let applied = self.machine.take_rows().context("an entry changed no row")?;
-        self.disk.write(applied.rows, Durability::Synced)?;
+        self.store_rows()?;
         let (snapshot, rows) = self.machine.snapshot()?.context("a checkpoint has no snapshot")?;
         self.disk.write(rows, Durability::Synced)?;
 
         let limits = self.machine.state().checkpoint_limits();
         let mut new = Self::open(MemoryEngine::new(), self.group, limits)?;
         new.disk.write(new.machine.install(snapshot.data)?, Durability::Synced)?;
-        let restarted = Self::open(new.disk, self.group, limits)?;
-        ensure!(
-            restarted.machine.state() == new.machine.state(),
-            "a restart changes a replica built from the checkpoint at {}",
-            checkpoint.position
-        );
-        Ok(restarted)
+        new.restart()?;
+        Ok(new)
     }
 
-    /// Applies the entries on `log` that follow this replica's state, up to `index_last`.
+    fn store_rows(&mut self) -> anyhow::Result<()> {
+        let applied = self.machine.take_rows().context("an entry changed no row")?;
+        Ok(self.disk.write(applied.rows, Durability::Synced)?)
+    }
+
+    /// Loads the state from the disk again, and fails if that changes it.
+    fn restart(&mut self) -> anyhow::Result<()> {
+        let before = self.machine.state();
+        let restarted = Self::open(self.disk.clone(), self.group, before.checkpoint_limits())?;
+        let at = before.applied().context("nothing is applied")?;
+        ensure!(restarted.machine.state() == before, "a restart at {at} changes the state");
+        *self = restarted;
+        Ok(())
+    }
+
+    /// Applies the entries on `log` that follow this replica's state, up to `index_last`, and
+    /// restarts there.
     fn replay(&mut self, log: &MemoryEngine, index_last: u64) -> anyhow::Result<()> {
         for index in next_position(self.machine.state()).index..=index_last {
             let value = log.get(Space::Log, &keys::log_entry(self.group, index))?;
@@ -144,7 +158,8 @@ impl Replica {
                 EntryKind::Membership => self.machine.apply_membership(at, entry.payload),
                 EntryKind::Command => drop(self.machine.apply_command(at, entry.payload)?),
             }
+            self.store_rows()?;
         }
-        Ok(())
+        self.restart()
     }
 }

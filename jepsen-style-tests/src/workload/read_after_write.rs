@@ -67,7 +67,9 @@ pub async fn run(mut worker: Worker) {
             // The history names the path in the process, for the reader of a failure.
             let reader =
                 Worker { process: format!("{}-{path:?}", worker.process), ..worker.clone() };
-            reads.spawn_local(read(reader, client.clone(), path, node, offset));
+            // A replica that has the first record may still lack the last.
+            let from = offset.saturating_sub(worker.rng.u64(0..=2));
+            reads.spawn_local(read(reader, client.clone(), path, node, from));
         }
         if worker.rng.u8(0..4) == 0 {
             reads.spawn_local(search_by_time(worker.clone(), client.clone()));

@@ -1,7 +1,7 @@
 //! Programs written against released client libraries, unchanged, built with today's library and
 //! run against a real node: `client/tests/released/RELEASE`, which `cargo test` builds as examples.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use crate::one_node::OneNode;
@@ -11,8 +11,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs a program to its end and returns what it printed.
 async fn run(program: &str, arguments: &[&str]) -> String {
-    let tests = std::env::current_exe().unwrap();
-    let built: PathBuf = tests.ancestors().nth(2).unwrap().join("examples").join(program);
+    let built = Path::new(env!("CARGO_BIN_EXE_quipu-sim")).with_file_name("examples").join(program);
     assert!(built.exists(), "{program} is not built: cargo build -p quipu-client --examples");
     let mut command = Command::new(built);
     let ended = command.args(arguments).kill_on_drop(true).output();

@@ -42,7 +42,7 @@ pub(super) async fn kill(global: &GlobalArgs, node_id: u64) -> anyhow::Result<()
         node_id,
         process,
         ProcessState::Down,
-        "killed; start it again with `quipu cluster restart`",
+        &format!("killed; start it again with `quipu cluster restart {node_id}`"),
     )
 }
 
