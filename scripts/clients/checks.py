@@ -131,7 +131,7 @@ class Checks:
     def _addressed(self, text: str) -> str:
         address = self._cluster.kafka.partition(",")[0]
         # Who names no address means the same one.
-        text = text.replace("KafkaConsumer('event', ", f"KafkaConsumer('event', {BY_DEFAULT}, ")
+        text = text.replace("KafkaConsumer(", f"KafkaConsumer({BY_DEFAULT}, ")
         return text.replace("localhost:9092", address)
 
     def settings(self) -> None:
