@@ -100,13 +100,7 @@ impl Sweep {
         report::write_plan(&folder, plan)?;
         let errors = File::create(folder.join("stderr.txt"))?;
         let mut command = Command::new(std::env::current_exe()?);
-        command
-            .arg(ONE_RUN)
-            .arg(&folder)
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(errors)
-            .env_remove("QUIPU_ZOO");
+        command.arg(ONE_RUN).arg(&folder).stdin(Stdio::null()).stdout(Stdio::null()).stderr(errors);
         if self.trace_text {
             command.arg("--trace-text");
         }
