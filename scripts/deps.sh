@@ -41,7 +41,9 @@ missing_packages() {
   have make || echo make
   have flock || echo util-linux
   [ -n "$(find_libclang)" ] || echo libclang-dev
-  if [ -n "${QUIPU_DEPS_PACKAGE:-}" ] && have dpkg-deb; then have dpkg-shlibdeps || echo dpkg-dev; fi
+  if [ -n "${QUIPU_DEPS_PACKAGE:-}" ] && have dpkg-deb; then
+    have dpkg-shlibdeps || echo dpkg-dev
+  fi
 }
 
 install_missing() {

@@ -4,7 +4,8 @@
 //! until later entries overwrite the wrong part. So after a run, this check makes a snapshot of
 //! each checkpoint on each disk, installs it on an empty disk, and compares the states right there.
 //! The new replica then applies the log up to the next checkpoint, restarts there, and makes a
-//! snapshot in turn. The node's own state machine does all of that. The event index is not compared.
+//! snapshot in turn. The node's own state machine does all of that.
+//! The event index is not compared.
 
 use std::sync::Arc;
 

@@ -52,14 +52,13 @@ fn the_commands_on_pages_work_and_print_what_is_shown() {
     assert_eq!(sandbox.succeed("quipu read orders -f %s,"), "placed,paid,shipped,");
 
     // Run the five commands that a bare `quipu` suggests.
-    sandbox.succeed("quipu topic rm orders --yes");
     let steps = sandbox.run("quipu 2>&1").stdout;
     let steps = String::from_utf8(steps).unwrap();
     let steps: Vec<&str> = steps.lines().filter_map(|line| line.strip_prefix("  ")).collect();
     assert_eq!(steps.len(), 5);
     let steps = steps.into_iter().filter_map(|line| line.split("  ").next());
     let printed = sandbox.succeed(&steps.collect::<Vec<&str>>().join("\n"));
-    assert!(printed.ends_with("orders/0:0 o-1 placed\n"), "{printed}");
+    assert!(printed.ends_with("trades/0:0 t-1 placed\n"), "{printed}");
 }
 
 /// The test above runs the pages in one order. These two rules make the other orders work.
