@@ -42,6 +42,8 @@ build() {
   mkdir "$draft/source" "$draft/done"
   # With the present time on every file, cargo reuses no crate of another release.
   git archive "$commit" | tar -x --touch -C "$draft/source"
+  # The script is part of the key of its archive: with today's, the same RocksDB is built only once.
+  cp scripts/build-rocksdb.sh "$draft/source/scripts/"
   (
     cd "$draft/source"
     # Flags of the environment would replace those of its .cargo/config.toml.

@@ -3,9 +3,9 @@
 # missing. With --path it only prints a PATH that has them.
 set -euo pipefail
 
-readonly NEXTEST=0.9.132
+readonly NEXTEST=0.9.132 DENY=0.19.0
 readonly TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/quipu/tools
-export PATH=$PATH:$TOOLS/nextest-$NEXTEST/bin:$TOOLS/debian/usr/bin
+export PATH=$PATH:$TOOLS/nextest-$NEXTEST/bin:$TOOLS/deny-$DENY/bin:$TOOLS/debian/usr/bin
 
 have() {
   command -v "$1" >/dev/null
@@ -22,9 +22,10 @@ unpack() {
   )
 }
 
-install_nextest() {
-  have micromamba &&
-    micromamba create -q -y -p "$TOOLS/nextest-$NEXTEST" -c conda-forge "cargo-nextest=$NEXTEST"
+# Installs the cargo subcommand $1 in version $2, unless any version is there.
+cargo_tool() {
+  have "cargo-$1" ||
+    { have micromamba && micromamba create -q -y -p "$TOOLS/$1-$2" -c conda-forge "cargo-$1=$2"; }
 }
 
 if [ "${1:-}" = --path ]; then
@@ -32,6 +33,7 @@ if [ "${1:-}" = --path ]; then
   exit
 fi
 
-have cargo-nextest || install_nextest || echo "nextest: skipped, so the slower cargo test is used"
+cargo_tool nextest "$NEXTEST" || echo "nextest: skipped, so the slower cargo test is used"
+cargo_tool deny "$DENY" || echo "cargo-deny: skipped, it can't be installed"
 have shellcheck || unpack shellcheck || echo "shellcheck: skipped, it can't be installed"
 have promtool || unpack prometheus || echo "promtool: skipped, so the alert rules are not checked"
