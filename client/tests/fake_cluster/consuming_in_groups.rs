@@ -73,7 +73,7 @@ pub(crate) async fn nothing_more(consumer: &mut GroupConsumer, within: Duration)
 
 pub(crate) fn owned(cluster: &FakeCluster) -> Vec<u32> {
     let state = cluster.state();
-    let last = state.heartbeats.last().expect("it beats");
+    let last = state.heartbeats.last().expect("a heartbeat was sent");
     last.owned.iter().flat_map(|part| part.partitions.clone()).collect()
 }
 

@@ -236,7 +236,7 @@ fn check_rows(
         return if nothing { Ok(()) } else { Err("its head row is missing".to_owned()) };
     };
     let checkpoint_list = row::get(engine, &keys::checkpoint_list(group)).map_err(text)?;
-    let checkpoint_list = checkpoint_list.ok_or("its ladder row is missing")?;
+    let checkpoint_list = checkpoint_list.ok_or("its checkpoint list is missing")?;
     let producers = row::list(engine, &keys::producers(group)).map_err(text)?;
     let state = PartitionState::restore(head, checkpoint_list, producers)
         .map_err(|error| error.to_string())?;

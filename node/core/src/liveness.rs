@@ -210,8 +210,8 @@ mod tests {
         assert_eq!(peer.state(3_499), Liveness::Suspect);
         assert_eq!(peer.state(3_500), Liveness::Dead);
         peer.heard(3_500);
-        for beat in 1..=200 {
-            peer.answered(4_000 + beat * 100, 1);
+        for heartbeat in 1..=200 {
+            peer.answered(4_000 + heartbeat * 100, 1);
         }
         assert_eq!(peer.dead_after_ms(), LivenessConfig::default().dead_after_ms);
     }

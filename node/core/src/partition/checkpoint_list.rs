@@ -194,7 +194,7 @@ mod tests {
         }
         assert!(
             checkpoint_list.checkpoints.len() <= 512 + 256 * 7,
-            "{} rungs",
+            "{} checkpoints",
             checkpoint_list.checkpoints.len()
         );
     }

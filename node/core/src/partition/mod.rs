@@ -189,7 +189,11 @@ impl PartitionState {
         if let Some(checkpoint) =
             target.filter(|checkpoint| checkpoint.next_offset > self.log_start)
         {
-            assert!(checkpoint.position < at, "rung {} is not before {at}", checkpoint.position);
+            assert!(
+                checkpoint.position < at,
+                "checkpoint {} is not before {at}",
+                checkpoint.position
+            );
             let moved =
                 LogStartMoved { checkpoint, from: self.log_start, to: checkpoint.next_offset };
             self.log_start = checkpoint.next_offset;

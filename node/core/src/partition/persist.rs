@@ -222,14 +222,14 @@ impl PartitionState {
                 && checkpoint.bytes_total <= next.bytes_total
                 && checkpoint.time <= next.time;
             if !in_order {
-                return Err(invalid("rungs are not in order"));
+                return Err(invalid("checkpoints are not in order"));
             }
         }
         if checkpoints.windows(2).any(|pair| pair[0].position.index >= pair[1].position.index) {
-            return Err(invalid("two rungs at one entry"));
+            return Err(invalid("two checkpoints at one entry"));
         }
         if checkpoints.first().is_some_and(|checkpoint| checkpoint.next_offset < self.log_start) {
-            return Err(invalid("a rung lies before the log start"));
+            return Err(invalid("a checkpoint lies before the log start"));
         }
         let in_log = |batch: &AcceptedBatch| {
             self.ids.is_some()
@@ -345,7 +345,7 @@ fn encode_checkpoints(checkpoints: &[CheckpointSummary]) -> Bytes {
 }
 
 fn decode_checkpoints(row: Bytes) -> Result<Vec<CheckpointSummary>, DecodeError> {
-    let mut reader = Reader::new("partition ladder", row);
+    let mut reader = Reader::new("checkpoint list", row);
     reader.version(CHECKPOINT_LIST_VERSION)?;
     let count = reader.count(CHECKPOINTS_MAX, CHECKPOINT_BYTES)?;
     let mut checkpoints = Vec::with_capacity(count);
@@ -520,7 +520,7 @@ mod tests {
         let empty = PartitionState::new(CheckpointLimits::default());
         let old_head =
             PartitionState::restore(empty.encode_head(), checkpoint_list.clone(), rows());
-        assert_eq!(old_head, Err(invalid("rungs are not in order")));
+        assert_eq!(old_head, Err(invalid("checkpoints are not in order")));
         let old_checkpoint_list =
             PartitionState::restore(empty.encode_head(), empty.encode_checkpoint_list(), rows());
         assert_eq!(

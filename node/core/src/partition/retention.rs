@@ -374,7 +374,7 @@ mod tests {
         };
         let wants = |clock: CheckpointClock, now_ms| clock.wants_checkpoint(by_ms(50_000), now_ms);
         assert!(wants(clock, 160_000));
-        assert!(!wants(clock, 159_999), "a rung would not be due");
+        assert!(!wants(clock, 159_999), "a checkpoint would not be due");
         assert!(!wants(CheckpointClock { last_ms: 110_000, ..clock }, 160_000), "not all are old");
         assert!(
             !wants(CheckpointClock { next_offset: 5, ..clock }, 160_000),

@@ -99,7 +99,7 @@ impl Liveness {
         self.note_occupant(node, &link, response.as_ref().err());
         match &response {
             Ok(response) => {
-                self.metrics.peer.beats.inc();
+                self.metrics.peer.heartbeats.inc();
                 if response.removed {
                     self.departure.send_replace(Some(Departure::Removed));
                 } else if response.replaced {
@@ -108,7 +108,7 @@ impl Liveness {
                 self.handle_response(node, sent_at, response);
             }
             Err(error) => {
-                self.metrics.peer.beats_missed.inc();
+                self.metrics.peer.heartbeats_missed.inc();
                 match error {
                     PeerError::Unreachable { .. } => {
                         if let Some(peer) = self.watched.lock().get_mut(&node) {

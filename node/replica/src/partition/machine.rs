@@ -110,7 +110,7 @@ impl PartitionMachine {
                 let checkpoint_list =
                     row::get(&*engine, &keys::checkpoint_list(group)).map_err(io::Error::other)?;
                 let checkpoint_list = checkpoint_list
-                    .ok_or_else(|| invalid_data("a partition without its ladder"))?;
+                    .ok_or_else(|| invalid_data("a partition without its checkpoint list"))?;
                 let producers =
                     row::list(&*engine, &keys::producers(group)).map_err(io::Error::other)?;
                 let mut state = PartitionState::restore(head, checkpoint_list, producers)
@@ -345,7 +345,7 @@ impl StateMachine for PartitionMachine {
         let state = PartitionState::from_checkpoint(state_bytes.clone()).map_err(invalid_data)?;
         let checkpoint = state
             .start_checkpoint()
-            .ok_or_else(|| invalid_data("a checkpoint without its rung"))?;
+            .ok_or_else(|| invalid_data("a snapshot without its checkpoint"))?;
         if !state.ids_missing().is_empty() {
             return Err(invalid_data("a checkpoint without its event ids"));
         }

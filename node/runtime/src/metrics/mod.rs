@@ -116,9 +116,9 @@ pub struct LogWriterMetrics {
 #[derive(Clone)]
 pub struct PeerMetrics {
     /// Node heartbeats with a response in time.
-    pub beats: CounterMetric,
+    pub heartbeats: CounterMetric,
     /// Node heartbeats that failed or timed out.
-    pub beats_missed: CounterMetric,
+    pub heartbeats_missed: CounterMetric,
     /// Peers that count as alive.
     pub alive: GaugeMetric,
 }
@@ -263,8 +263,9 @@ impl LogWriterMetrics {
 impl PeerMetrics {
     fn register(registrar: &mut Registrar<'_>) -> PeerMetrics {
         PeerMetrics {
-            beats: registrar.count("peer_beats", "Beats to other nodes answered in time"),
-            beats_missed: registrar.count("peer_beats_missed", "Beats that failed or were late"),
+            heartbeats: registrar.count("peer_beats", "Node heartbeats answered in time"),
+            heartbeats_missed: registrar
+                .count("peer_beats_missed", "Node heartbeats that failed or were late"),
             alive: registrar.gauge("peers_alive", "Other nodes that are heard"),
         }
     }

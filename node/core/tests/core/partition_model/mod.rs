@@ -449,7 +449,7 @@ impl World {
         for (index, entry) in self.entries.iter().enumerate().skip(start) {
             let applied = apply(&mut late, World::position(index), entry);
             if let Some(checkpoint) = applied.and_then(|applied| applied.checkpoint) {
-                assert!(self.checkpoints.contains(&checkpoint), "a rung with other bytes");
+                assert!(self.checkpoints.contains(&checkpoint), "a checkpoint with other bytes");
             }
         }
         assert_eq!(late.chain_hash(), self.state.chain_hash());
