@@ -49,7 +49,8 @@ pub(crate) struct Connections {
 #[derive(Debug, Default)]
 struct Open {
     by_address: BTreeMap<String, Slot>,
-    /// Maps an advertised address to the address that is used instead (`aliases`).
+    /// Maps an unreachable advertised address to a configured one that leads to the same node, such
+    /// as a container's published port. See `crate::aliases`.
     aliases: BTreeMap<String, String>,
     /// Numbers the slots, so that a late failure does not discard a newer connection.
     slots: u64,
@@ -114,7 +115,7 @@ impl Connections {
     /// The connection to `address`, opened if there is none.
     ///
     /// # Errors
-    /// Always definite: nothing has been sent.
+    /// If the node is unreachable. No request has been sent, so a retry is always safe.
     pub(crate) async fn get(&self, address: &str) -> Result<Connection, CallError> {
         let alias = self.open().aliases.get(address).cloned();
         let address = alias.as_deref().unwrap_or(address);

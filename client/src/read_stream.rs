@@ -40,7 +40,7 @@ struct StreamState {
 }
 
 impl Connection {
-    /// Performs one read. A correct node returns the same kind of response as `read`.
+    /// Performs one read. The caller must check that the response's variant matches the request's.
     pub(crate) async fn read(self, read: Read) -> Result<Response<ReadResult>, Status> {
         let response = if waits(&read) { None } else { self.reads.send(&self.channel, &read) };
         let read_result = match response {
@@ -55,7 +55,8 @@ impl Connection {
     }
 }
 
-/// Whether the read long-polls. Those use unary calls, so that cancelling one frees the node.
+/// Whether the read long-polls. Those use unary calls, so that cancelling one also ends the wait on
+/// the node.
 fn waits(read: &Read) -> bool {
     matches!(read, Read::Fetch(fetch) if fetch.max_wait_ms > 0)
 }

@@ -41,7 +41,7 @@ pub struct Sweep {
     pub trace_text: bool,
     /// The planted bug to enable. Needs a build with `--cfg quipu_zoo`.
     pub planted: Option<String>,
-    /// Continue after a Raft safety violation.
+    /// Continue after a Raft safety violation, to see its effect on the clients.
     pub to_the_end: bool,
 }
 

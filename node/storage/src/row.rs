@@ -1,4 +1,6 @@
-//! Reads and writes rows of [`Space::State`]: values in the [`sealed`] envelope, with version 1.
+//! Reads and writes rows: the key-value pairs of [`Space::State`], such as Raft votes, indexes and
+//! checkpoints. The [`sealed`] envelope adds a checksum and a format version to each value, so a
+//! corrupt or misplaced one is detected when it is read.
 
 use bytes::Bytes;
 

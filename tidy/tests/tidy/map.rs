@@ -1,7 +1,7 @@
 //! Pages and comments name only files that exist, and links on pages lead somewhere.
 //!
-//! A page that names a folder of last year misleads its reader. A path may be shortened
-//! (`raft/mod.rs`) as long as some file ends so. CHANGELOG.md tells of the past and is left out.
+//! A stale path misleads the reader. A path may be shortened (`rocks/mod.rs`) to a suffix of an
+//! existing one. CHANGELOG.md describes the past, so it is not checked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

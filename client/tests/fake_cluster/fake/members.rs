@@ -9,8 +9,8 @@ use super::services::Node;
 use super::{AppendScript, final_rejection};
 
 impl Node {
-    /// Responds once the member's state differs from the test's assignment, or its wait has
-    /// expired.
+    /// Long-polls until the test's assignment has another generation than the member's, or
+    /// `max_wait_ms` has passed. A negative generation is answered immediately.
     pub(super) async fn heartbeat(
         &self,
         request: v1::GroupHeartbeatRequest,

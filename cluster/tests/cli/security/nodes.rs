@@ -60,7 +60,8 @@ pub(crate) async fn add_user(owner: &Client, name: &str, add_rules: Vec<Rule>) {
 }
 
 impl Cluster {
-    /// Starts a cluster with a topic `orders` of three partitions. The client has all permissions.
+    /// Starts `count` nodes with `mode` as their `--security`, and creates a topic `orders` of
+    /// three partitions. The returned client has all permissions.
     pub(crate) async fn start(
         count: u16,
         mode: &str,

@@ -1,7 +1,8 @@
-//! The leader of each group, as claimed in node heartbeats. Pure: time is an argument.
+//! The leader of each Raft group, as claimed in node heartbeats. Pure: time is an argument.
 //!
 //! A claim of a higher term replaces one of a lower term, and a claim that its node stops sending
-//! is dropped. Claims only route clients and calls, so a wrong one costs a retry.
+//! is dropped. Claims route clients and calls, where a wrong one costs a retry. Followers also use
+//! them to decide when to start an election, and to bound the staleness of their reads.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -49,7 +50,7 @@ pub(super) struct LeaderUpdate<'a> {
     /// When the request was sent; the response is no older than this.
     pub(super) sent_at: Instant,
     pub(super) active: &'a [pb::GroupLead],
-    /// The quiesced groups; `None` if that list is unchanged.
+    /// The quiesced (idle) groups; `None` if that list is unchanged.
     pub(super) quiesced: Option<&'a [pb::GroupLead]>,
 }
 

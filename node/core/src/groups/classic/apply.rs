@@ -1,4 +1,5 @@
-//! Applies commands to classic groups, and validates their offset commits.
+//! Applies commands to groups of Kafka's classic protocol (`JoinGroup` and `SyncGroup`), and
+//! validates their offset commits.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,7 @@ pub enum ClassicOutcome {
 }
 
 impl GroupTable {
-    /// A classic group; `None` if the group is empty or uses the other protocol.
+    /// A classic group; `None` if the group is empty or its coordinator assigns the partitions.
     #[must_use]
     pub fn classic(&self, group: &GroupName) -> Option<&ClassicGroup> {
         self.groups.get(group)?.classic.as_ref()
@@ -60,7 +61,8 @@ impl GroupTable {
         if now != complete_join.before {
             return GroupOutcome::Classic(ClassicOutcome::Outdated);
         }
-        // An empty group does not store its generation, but `classic_last` is an upper bound.
+        // An empty group does not store its generation. It continues from the highest generation of
+        // any classic group, so that the generations of its former members are not reused.
         let last = if now == ClassicGeneration(0) && !zoo::is(Bug::GenerationForgotten) {
             self.classic_last
         } else {
