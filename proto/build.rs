@@ -1,6 +1,23 @@
 //! Compiles the .proto files, with a protobuf compiler written in Rust: none need be installed.
 
 use prost::Message as _;
+use prost_build::{Service, ServiceGenerator};
+
+/// Generates tonic's clients and servers. The methods of the trait `Admin` answer UNIMPLEMENTED by
+/// default, so that a user's mock or proxy still compiles when a release adds a call.
+///
+/// tonic's global switch for this would also remove the stream types of `Log` and `Events`.
+struct Services;
+
+impl ServiceGenerator for Services {
+    fn generate(&mut self, service: Service, code: &mut String) {
+        tonic_prost_build::configure()
+            .codec_path("crate::codec::Codec")
+            .generate_default_stubs(service.name == "Admin")
+            .service_generator()
+            .generate(service, code);
+    }
+}
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = [
@@ -18,10 +35,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(path, descriptors.encode_to_vec())?;
     let with_secrets = [".quipu.v1.NewUser", ".quipu.v1.CreateTokenResponse"];
     // Sorted maps give a message the same bytes in every run of a simulation.
-    tonic_prost_build::configure()
-        .bytes(".")
-        .btree_map(".")
-        .codec_path("crate::codec::Codec")
+    prost_build::Config::new()
+        .bytes(["."])
+        .btree_map(["."])
+        .service_generator(Box::new(Services))
         .skip_debug(with_secrets)
         .compile_fds(descriptors)?;
     Ok(())

@@ -21,7 +21,7 @@ pub mod v1 {
     tonic::include_proto!("quipu.v1");
 }
 
-/// The node-to-node API.
+/// The node-to-node API. Only its wire format is stable: releases add fields to these types.
 pub mod peer {
     /// Version 1.
     #[allow(

@@ -54,6 +54,7 @@ async fn run_cluster_action<T>(
     )
 }
 
+#[deny(clippy::missing_trait_methods, reason = "the default methods answer UNIMPLEMENTED")]
 #[tonic::async_trait]
 impl Admin for AdminService {
     async fn init_cluster(

@@ -1,10 +1,6 @@
-//! The admin service of the fake cluster.
+//! The admin service of the fake cluster. The calls that no test needs answer UNIMPLEMENTED.
 
 use super::*;
-
-fn not_faked() -> Status {
-    Status::unimplemented("the fake cluster has nodes of one kind only")
-}
 
 #[tonic::async_trait]
 impl Admin for Node {
@@ -41,27 +37,6 @@ impl Admin for Node {
 
     async fn health(&self, _: Request<v1::HealthRequest>) -> RpcResult<v1::HealthResponse> {
         response(Ok(v1::HealthResponse { healthy: true, groups: 7, ..Default::default() }))
-    }
-
-    async fn inspect_node(
-        &self,
-        _: Request<v1::InspectNodeRequest>,
-    ) -> RpcResult<v1::InspectNodeResponse> {
-        Err(not_faked())
-    }
-
-    async fn describe_features(
-        &self,
-        _: Request<v1::DescribeFeaturesRequest>,
-    ) -> RpcResult<v1::DescribeFeaturesResponse> {
-        Err(not_faked())
-    }
-
-    async fn finalize_level(
-        &self,
-        _: Request<v1::FinalizeLevelRequest>,
-    ) -> RpcResult<v1::FinalizeLevelResponse> {
-        Err(not_faked())
     }
 
     async fn create_topic(
@@ -139,27 +114,6 @@ impl Admin for Node {
         response(Ok(v1::AddPartitionsResponse { topic: topic.into_inner().topic }))
     }
 
-    async fn describe_cluster_settings(
-        &self,
-        _: Request<v1::DescribeClusterSettingsRequest>,
-    ) -> RpcResult<v1::DescribeClusterSettingsResponse> {
-        Err(not_faked())
-    }
-
-    async fn alter_cluster_settings(
-        &self,
-        _: Request<v1::AlterClusterSettingsRequest>,
-    ) -> RpcResult<v1::AlterClusterSettingsResponse> {
-        Err(not_faked())
-    }
-
-    async fn trim_partition(
-        &self,
-        _: Request<v1::TrimPartitionRequest>,
-    ) -> RpcResult<v1::TrimPartitionResponse> {
-        Err(not_faked())
-    }
-
     async fn describe_replica(
         &self,
         request: Request<v1::DescribeReplicaRequest>,
@@ -185,68 +139,5 @@ impl Admin for Node {
             v1::MoveLeaderResponse {}
         });
         response(moved)
-    }
-
-    async fn describe_nodes(
-        &self,
-        _: Request<v1::DescribeNodesRequest>,
-    ) -> RpcResult<v1::DescribeNodesResponse> {
-        Err(not_faked())
-    }
-
-    async fn drain_node(
-        &self,
-        _: Request<v1::DrainNodeRequest>,
-    ) -> RpcResult<v1::DrainNodeResponse> {
-        Err(not_faked())
-    }
-
-    async fn resume_node(
-        &self,
-        _: Request<v1::ResumeNodeRequest>,
-    ) -> RpcResult<v1::ResumeNodeResponse> {
-        Err(not_faked())
-    }
-
-    async fn remove_node(
-        &self,
-        _: Request<v1::RemoveNodeRequest>,
-    ) -> RpcResult<v1::RemoveNodeResponse> {
-        Err(not_faked())
-    }
-
-    async fn cancel_removal(
-        &self,
-        _: Request<v1::CancelRemovalRequest>,
-    ) -> RpcResult<v1::CancelRemovalResponse> {
-        Err(not_faked())
-    }
-
-    async fn plan_rebalance(
-        &self,
-        _: Request<v1::PlanRebalanceRequest>,
-    ) -> RpcResult<v1::PlanRebalanceResponse> {
-        Err(not_faked())
-    }
-
-    async fn move_replicas(
-        &self,
-        _: Request<v1::MoveReplicasRequest>,
-    ) -> RpcResult<v1::MoveReplicasResponse> {
-        Err(not_faked())
-    }
-
-    async fn list_moves(
-        &self,
-        _: Request<v1::ListMovesRequest>,
-    ) -> RpcResult<v1::ListMovesResponse> {
-        Err(not_faked())
-    }
-
-    async fn place_replicas(
-        &self,
-        _: Request<v1::PlaceReplicasRequest>,
-    ) -> RpcResult<v1::PlaceReplicasResponse> {
-        Err(not_faked())
     }
 }
