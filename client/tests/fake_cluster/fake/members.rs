@@ -28,9 +28,9 @@ impl Node {
                     return Err(final_rejection(code));
                 }
                 let (generation, partitions) = state.assignment.clone();
-                let reported = generation != request.generation;
+                let is_outdated = generation != request.generation;
                 let id = state.topics.get("t").map_or(0, |topic| topic.id);
-                if reported || Instant::now() >= until || request.generation < 0 {
+                if is_outdated || Instant::now() >= until || request.generation < 0 {
                     let part = v1::TopicPartitions {
                         topic: "t".to_owned(),
                         topic_id: id.to_be_bytes().to_vec().into(),
@@ -40,7 +40,7 @@ impl Node {
                     return Ok(v1::GroupHeartbeatResponse {
                         generation,
                         heartbeat_interval_ms: 0,
-                        assignment: (reported || owned != partitions).then_some(assignment),
+                        assignment: (is_outdated || owned != partitions).then_some(assignment),
                     });
                 }
             }

@@ -8,8 +8,8 @@ use clap::{Arg, ArgAction, Command, value_parser};
 use crate::config::documents::Document;
 use crate::config::error::Origin;
 use crate::config::file;
+use crate::config::raw::RawSetting;
 use crate::config::settings::{SETTINGS, Setting};
-use crate::config::written::RawSetting;
 use crate::version;
 
 /// The parsed command line.

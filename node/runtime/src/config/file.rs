@@ -9,8 +9,8 @@ use toml::de::{DeTable, DeValue};
 use node_core::cause::Cause;
 
 use crate::config::error::{ConfigError, Origin};
+use crate::config::raw::RawSetting;
 use crate::config::settings::setting;
-use crate::config::written::RawSetting;
 use crate::limits;
 
 /// The environment variable that names the file.

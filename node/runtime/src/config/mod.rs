@@ -4,7 +4,7 @@
 //! - `node_config`: the result, its defaults and its validation; `address`: "host:port";
 //!   `log_filter`: log levels; `security`: TLS and logins; `listeners`: multiple listeners;
 //! - `settings`: the table of all settings; `values`: parsing and formatting their values;
-//! - `args`, `written`, `file`: the three sources; `error`: the errors;
+//! - `args`, `raw`, `file`: the three sources; `error`: the errors;
 //! - `documents`: the manual page, completions and settings file.
 //!
 //! The command line overrides the environment, which overrides the file, which overrides the
@@ -19,10 +19,10 @@ mod file;
 mod listeners;
 mod log_filter;
 mod node_config;
+mod raw;
 mod security;
 mod settings;
 mod values;
-mod written;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -41,8 +41,8 @@ pub use security::{Security, SecurityConfig};
 pub use settings::{ENVIRONMENT_PREFIX, SETTINGS, Setting};
 
 use crate::version;
+use raw::RawSetting;
 use settings::setting;
-use written::RawSetting;
 
 /// A valid configuration, with the source of each value.
 #[derive(Debug)]
@@ -80,14 +80,14 @@ pub fn load(
     {
         return Ok(loaded);
     }
-    let environment = written::from_environment(environment)?;
+    let environment = raw::from_environment(environment)?;
     let file = match command_line.config.or(environment.config) {
         Some(path) => file::read(Path::new(&path))?,
         None => Vec::new(),
     };
     // Later sources override earlier ones.
-    for written in file.into_iter().chain(environment.settings).chain(command_line.settings) {
-        loaded.apply(written)?;
+    for raw in file.into_iter().chain(environment.settings).chain(command_line.settings) {
+        loaded.apply(raw)?;
     }
     loaded.finish()?;
     Ok(loaded)
@@ -115,8 +115,8 @@ impl Loaded {
         self.origins.get(key).cloned().unwrap_or(Origin::Default)
     }
 
-    fn apply(&mut self, written: RawSetting) -> Result<(), ConfigError> {
-        let RawSetting { key, value, origin } = written;
+    fn apply(&mut self, raw: RawSetting) -> Result<(), ConfigError> {
+        let RawSetting { key, value, origin } = raw;
         let Some(setting) = setting(&key) else {
             return Err(ConfigError::UnknownKey { key, origin });
         };

@@ -145,7 +145,7 @@ async fn neither_protocol_adds_partitions_to_a_topic_with_indexed_keys() {
 }
 
 #[tokio::test]
-async fn before_the_level_partitions_stay_as_they_are() {
+async fn below_feature_level_3_partitions_stay_as_they_are() {
     let node = single_node(Release::acting_as("0.2").unwrap()).await;
     make_topic(&node, 1, &[]).await;
     let topic = TOPIC.to_owned();
