@@ -4,7 +4,7 @@
 # Name, seconds on two cores, and a pattern of the paths whose change selects the suite. A suite
 # whose seconds are `full` compiles a whole node, so only --full or its name runs it.
 readonly SUITES=(
-  "fuzz             120  ^(node/fuzz|lib/tls|node/kafka|node/storage)/"
+  "fuzz             120  ^(node/(fuzz|kafka|storage)/|lib/tls/|scripts/fuzz)"
   "kafka-compare     60  ^(node/kafka|scripts/kafka)/"
   "power-cuts        60  ^node/storage/"
   "upgrade-acting   180  ^(node/(core|storage|replica)|cluster/src/upgrade)/"
@@ -17,7 +17,7 @@ readonly SUITES=(
   "plans            240  ^(node/(raft|replica)|jepsen-style-tests)/"
   "zoo              420  ^jepsen-style-tests/src/|zoo.rs$"
   "kafka-clients    540  ^(node/kafka|scripts/clients|examples)/"
-  "package          540  ^(scripts/package/|Cargo.toml$)"
+  "package          540  ^(scripts/package/|Cargo.toml$|Makefile$)"
   "upgrade-0.1     full  -"
   "upgrade-0.2     full  -"
   "upgrade-5619c34 full  -"
@@ -80,7 +80,7 @@ name_suites() {
 }
 
 suite_fuzz() {
-  bash scripts/fuzz.sh
+  bash scripts/fuzz.sh $((SEED % 999999999 + 1))
 }
 
 suite_rustdoc() {

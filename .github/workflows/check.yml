@@ -28,7 +28,14 @@ jobs:
       # The Kafka clients and tools of the slow suites.
       - run: >
           apt-get update && apt-get install -y --no-install-recommends
-          default-jdk-headless golang-go maven nodejs npm python3-pip python3-venv
+          default-jdk-headless maven python3-pip python3-venv
+      - uses: actions/setup-go@v6
+        with: { go-version: stable, cache: false }
+      - uses: actions/setup-node@v6
+        with: { node-version: 24 }
+      # Installs nextest, cargo-deny and grpcurl.
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
       - run: bash .ci/run ${{ github.event_name == 'schedule' && '--full' || '' }}
         env:
           CI_BASE: ${{ github.event.pull_request.base.sha }}

@@ -56,7 +56,10 @@ def main() -> int:
     words = [verdict.word for verdict in verdicts.values()]
     counts = {word: words.count(word) for word in ("passed", "FAILED", "skipped")}
     print(f"clients: {', '.join(f'{count} {word.lower()}' for word, count in counts.items())}")
-    return 1 if counts["FAILED"] else 0
+    if counts["FAILED"]:
+        return 1
+    # 77 tells .ci/run that nothing could run.
+    return 0 if counts["passed"] else 77
 
 
 def parse() -> argparse.Namespace:
