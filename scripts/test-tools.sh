@@ -37,3 +37,4 @@ cargo_tool nextest "$NEXTEST" || echo "nextest: skipped, so the slower cargo tes
 cargo_tool deny "$DENY" || echo "cargo-deny: skipped, it can't be installed"
 have shellcheck || unpack shellcheck || echo "shellcheck: skipped, it can't be installed"
 have promtool || unpack prometheus || echo "promtool: skipped, so the alert rules are not checked"
+have systemd-analyze || echo "systemd-analyze: skipped, so the systemd unit is not checked"

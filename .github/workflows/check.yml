@@ -28,7 +28,7 @@ jobs:
       # The Kafka clients and tools of the slow suites.
       - run: >
           apt-get update && apt-get install -y --no-install-recommends
-          default-jdk-headless maven python3-pip python3-venv
+          default-jdk-headless maven python3-pip python3-venv systemd
       - uses: actions/setup-go@v6
         with: { go-version: stable, cache: false }
       - uses: actions/setup-node@v6
