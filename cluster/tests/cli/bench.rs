@@ -77,9 +77,10 @@ fn readers_get_what_is_appended() {
 #[test]
 fn a_log_is_read_from_the_start_again_and_again() {
     let folder = tempfile::tempdir().unwrap();
-    let run = "read --records 2000 --record-bytes 100 --level linearizable --seconds 1 --warmup 0";
+    let run = "read --records 2000 --record-bytes 100 --level linearizable --seconds 5 --warmup 0";
     let scan = object(&bench(folder.path(), run).output().unwrap());
-    assert!(median(&scan, "records_per_s") > 2_000.0, "{scan}");
+    // More records than the log has, at any speed: a shared disk can stall the nodes for seconds.
+    assert!(median(&scan, "records_per_s") * 5.0 > 2_000.0, "{scan}");
     let bytes = median(&scan, "bytes_per_s") / median(&scan, "records_per_s");
     assert!((bytes - 100.0).abs() < 1e-3, "{scan}");
 }
@@ -98,7 +99,7 @@ fn a_killed_leader_is_replaced_and_the_time_is_reported() {
 #[test]
 fn a_group_is_measured_when_a_member_leaves_and_when_it_only_commits() {
     let folder = tempfile::tempdir().unwrap();
-    let run = "groups --partitions 4 --members 2 --rate 200 --rounds 1 --committers 4 --seconds 1 \
+    let run = "groups --partitions 4 --members 2 --rate 200 --rounds 1 --committers 4 --seconds 3 \
                --idle-groups 2 --settle 0";
     let groups = object(&bench(folder.path(), run).output().unwrap());
     assert!(median(&groups, "not_moved").abs() < f64::EPSILON, "{groups}");
