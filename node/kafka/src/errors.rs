@@ -88,10 +88,12 @@ pub(super) fn of_group(api_error: &ClassicGroupError) -> ResponseError {
         ErrorCode::TimedOut | ErrorCode::Overloaded | ErrorCode::StaleReplica => {
             ResponseError::CoordinatorNotAvailable
         }
-        // A commit for a partition that the member does not own gets this code too, as consumers
-        // recover from it.
-        ErrorCode::UnknownMember | ErrorCode::PartitionNotOwned => ResponseError::UnknownMemberId,
-        ErrorCode::GroupMemberFenced => ResponseError::StaleMemberEpoch,
+        ErrorCode::UnknownMember => ResponseError::UnknownMemberId,
+        // A commit can arrive just after its member has released the partition. Only that commit
+        // must fail: after UNKNOWN_MEMBER_ID a client would drop its id while it is still a member.
+        ErrorCode::GroupMemberFenced | ErrorCode::PartitionNotOwned => {
+            ResponseError::StaleMemberEpoch
+        }
         ErrorCode::UnknownGroup => ResponseError::GroupIdNotFound,
         ErrorCode::GroupNotEmpty => ResponseError::NonEmptyGroup,
         ErrorCode::InvalidArgument if api_error.message.starts_with("group:") => {

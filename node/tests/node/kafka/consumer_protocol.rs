@@ -173,8 +173,9 @@ async fn two_kafka_consumers_and_a_grpc_consumer_share_a_topic() {
     assert_eq!(a.commit(&mut client, mine, 0).await, 0);
     assert_eq!(a.committed(&mut client, mine).await, (0, 0));
     let unknown = ResponseError::UnknownMemberId.code();
-    assert_eq!(a.commit(&mut client, theirs, 0).await, unknown, "it is another one's");
     let stale = ResponseError::StaleMemberEpoch.code();
+    assert_eq!(a.commit(&mut client, theirs, 0).await, stale, "b owns that partition");
+    assert_eq!(a.commit(&mut client, mine, 0).await, 0, "a is still a member");
     let ahead = Consumer { epoch: a.epoch + 100, ..a.clone() };
     assert_eq!(ahead.commit(&mut client, mine, 0).await, stale);
     assert_eq!(ahead.committed(&mut client, mine).await, (stale, -1));
