@@ -13,6 +13,7 @@ readonly SUITES=(
   "kafka-tools       50  ^(node/kafka|scripts/clients)/"
   "kafka-logins      50  ^(lib/tls|node/service/src/access|scripts/clients)/"
   "kafka-connect     30  ^(node/kafka|scripts/clients)/"
+  "kafka-versions    60  ^(node/(kafka|(core|replica)/src/partition)|scripts/clients)/"
   "kafka-migration  110  ^(docs/migrating.md|scripts/kafka/)"
   "plans            280  ^(node/(raft|replica)|jepsen-style-tests)/"
   "zoo              420  ^jepsen-style-tests/src/|zoo.rs$"
@@ -110,6 +111,7 @@ suite_kafka_connect() { python_suite scripts/clients/connect.py "$BIN"; }
 suite_kafka_logins() { python_suite scripts/clients/logins.py "$BIN"; }
 suite_kafka_migration() { python_suite scripts/kafka "$BIN" migrate; }
 suite_kafka_tools() { python_suite scripts/clients/tools.py "$BIN"; }
+suite_kafka_versions() { python_suite scripts/clients/versions.py "$BIN"; }
 
 # Node by node to this build, back, and forward again. An append may take 30 s on a shared machine.
 upgrade() {

@@ -8,7 +8,10 @@ import java.util.HexFormat;
 import java.util.List;
 import java.util.Map;
 import java.util.Optional;
+import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
+import java.util.concurrent.atomic.AtomicBoolean;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.stream.Collectors;
 import java.util.stream.StreamSupport;
 
@@ -18,10 +21,12 @@ import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
+import org.apache.kafka.common.InvalidRecordException;
 import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.WakeupException;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
+import org.apache.kafka.common.serialization.StringSerializer;
 
 /** Kafka's own clients under the checks. lines.py has the form of what is read and printed. */
 public final class KafkaClients {
@@ -34,6 +39,7 @@ public final class KafkaClients {
             case "settings" -> settings(settings, words[2]);
             case "produce" -> produce(settings, words[2], words[3]);
             case "consume" -> consume(settings, words[2], words[3], words[4]);
+            case "contend" -> contend(settings, words[2], words[3], Integer.parseInt(words[4]));
             default -> throw new IllegalArgumentException(words[0]);
         }
     }
@@ -108,6 +114,46 @@ public final class KafkaClients {
             }
         } catch (WakeupException stopping) {
             // The consumer has committed and left.
+        }
+    }
+
+    /** versions.py describes this verb. */
+    private static void contend(Map<String, Object> settings, String topic, String key, int writers)
+            throws Exception {
+        AtomicLong newest = new AtomicLong();
+        AtomicBoolean stopping = new AtomicBoolean();
+        StringSerializer text = new StringSerializer();
+        for (int i = 0; i < writers; i++) {
+            int writer = i;
+            new Thread(() -> {
+                try (var producer = new KafkaProducer<>(settings, text, text)) {
+                    while (!stopping.get()) {
+                        long version = newest.get();
+                        var record = new ProducerRecord<>(topic, key, writer + "-" + version);
+                        record.headers().add("quipu-expected-version", ("" + version).getBytes());
+                        String outcome = outcome(producer.send(record));
+                        System.out.println(outcome + " " + writer + " " + version);
+                        newest.compareAndSet(version, version + 1);
+                    }
+                } catch (Exception error) {
+                    error.printStackTrace();
+                    System.exit(1);
+                }
+            }).start();
+        }
+        System.in.readAllBytes();
+        stopping.set(true);
+    }
+
+    private static String outcome(Future<?> sent) throws Exception {
+        try {
+            sent.get();
+            return "acknowledged";
+        } catch (ExecutionException error) {
+            if (error.getCause() instanceof InvalidRecordException) {
+                return "conflict";
+            }
+            throw error;
         }
     }
 

@@ -1,10 +1,12 @@
 """confluent-kafka, which is librdkafka, under the checks."""
 
+import os
 import signal
 import sys
+import threading
 
 import lines
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaError, Producer
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 
 
@@ -66,5 +68,41 @@ def consume(addresses, topic, group, protocol):
     consumer.close()
 
 
-VERBS = {"create": create, "settings": settings, "produce": produce, "consume": consume}
+def contend(addresses: str, topic: str, key: str, writers: str) -> None:
+    """versions.py describes this verb."""
+    newest, lock, stopping = 0, threading.Lock(), threading.Event()
+
+    def write(writer: int) -> None:
+        nonlocal newest
+        producer = Producer({"bootstrap.servers": addresses, "enable.idempotence": True})
+        errors: list[KafkaError | None] = []
+        while not stopping.is_set():
+            version = newest
+            producer.produce(
+                topic,
+                key=key,
+                value=f"{writer}-{version}",
+                headers={"quipu-expected-version": str(version)},
+                on_delivery=lambda error, _message: errors.append(error),
+            )
+            producer.flush()
+            error = errors.pop()
+            if error and error.code() != KafkaError.INVALID_RECORD:
+                raise RuntimeError(error)
+            with lock:
+                print("conflict" if error else "acknowledged", writer, version, flush=True)
+                newest = max(newest, version + 1)
+
+    def fail(failure: threading.ExceptHookArgs) -> None:
+        threading.__excepthook__(failure)
+        os._exit(1)
+
+    threading.excepthook = fail
+    for writer in range(int(writers)):
+        threading.Thread(target=write, args=[writer]).start()
+    sys.stdin.read()
+    stopping.set()
+
+
+VERBS = {verb.__name__: verb for verb in [create, settings, produce, consume, contend]}
 VERBS[sys.argv[1]](*sys.argv[2:])

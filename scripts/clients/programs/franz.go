@@ -3,15 +3,20 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -34,6 +39,8 @@ func main() {
 		produce(addresses, topic, codecs[os.Args[4]])
 	case "consume":
 		consume(addresses, topic, os.Args[4], os.Args[5])
+	case "contend":
+		contend(addresses, topic, os.Args[4], os.Args[5])
 	}
 }
 
@@ -102,4 +109,41 @@ func consume(addresses []string, topic, group, protocol string) {
 			Print(found.Partition, found.Offset, record)
 		})
 	}
+}
+
+// versions.py describes this verb.
+func contend(addresses []string, topic, key, writers string) {
+	count, err := strconv.Atoi(writers)
+	Check(err)
+	var newest atomic.Int64
+	var stopping atomic.Bool
+	var running sync.WaitGroup
+	running.Add(count)
+	for writer := range count {
+		client, err := kgo.NewClient(kgo.SeedBrokers(addresses...), kgo.DefaultProduceTopic(topic))
+		Check(err)
+		go func() {
+			defer running.Done()
+			defer client.Close()
+			for !stopping.Load() {
+				version := newest.Load()
+				record := kgo.KeyStringRecord(key, fmt.Sprintf("%d-%d", writer, version))
+				record.Headers = []kgo.RecordHeader{
+					{Key: "quipu-expected-version", Value: fmt.Append(nil, version)},
+				}
+				err := client.ProduceSync(context.Background(), record).FirstErr()
+				if errors.Is(err, kerr.InvalidRecord) {
+					fmt.Println("conflict", writer, version)
+				} else {
+					Check(err)
+					fmt.Println("acknowledged", writer, version)
+				}
+				newest.CompareAndSwap(version, version+1)
+			}
+		}()
+	}
+	_, err = io.ReadAll(os.Stdin)
+	Check(err)
+	stopping.Store(true)
+	running.Wait()
 }

@@ -72,8 +72,33 @@ async function consume(kafka, topic, groupId) {
   process.once('SIGTERM', () => consumer.disconnect())
 }
 
+/** versions.py describes this verb. */
+async function contend(kafka, topic, key, writers) {
+  let newest = 0
+  process.stdin.resume()
+  const write = async (_, writer) => {
+    const producer = kafka.producer({ idempotent: true })
+    await producer.connect()
+    while (!process.stdin.readableEnded) {
+      const version = newest
+      const headers = { 'quipu-expected-version': `${version}` }
+      let outcome = 'acknowledged'
+      try {
+        await producer.send({ topic, messages: [{ key, value: `${writer}-${version}`, headers }] })
+      } catch (error) {
+        if (error.type !== 'INVALID_RECORD') throw error
+        outcome = 'conflict'
+      }
+      console.log(`${outcome} ${writer} ${version}`)
+      newest = Math.max(newest, version + 1)
+    }
+    await producer.disconnect()
+  }
+  await Promise.all(Array.from({ length: Number(writers) }, write))
+}
+
 const [verb, addresses, ...words] = process.argv.slice(2)
 // Its log would go to standard output, where the records are.
 const logCreator = () => ({ label, log }) => console.error(label, log.message, log.error ?? '')
 const kafka = new Kafka({ brokers: addresses.split(','), logCreator })
-await { create, settings, produce, consume }[verb](kafka, ...words)
+await { create, settings, produce, consume, contend }[verb](kafka, ...words)
