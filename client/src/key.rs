@@ -3,6 +3,8 @@
 //! The response is validated like a fetch: the checksum matches, every record has the key, and
 //! versions are consecutive.
 
+mod pages;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -11,6 +13,7 @@ use quipu_proto::v1;
 use quipu_proto::v1::read_stream_request::Read;
 use quipu_proto::v1::read_stream_response::Result as ReadResult;
 
+pub use self::pages::{BackwardPage, KeyList};
 use crate::calls::Target;
 use crate::client::Client;
 use crate::error::{CallError, ErrorCode, ReadError};
@@ -117,25 +120,7 @@ impl Client {
         key: impl Into<Bytes>,
         options: ReadKeyOptions,
     ) -> Result<KeyPage, ReadError> {
-        let key = key.into();
-        let partition = match options.partition {
-            Some(partition) => partition,
-            None => self.partition_of_key(topic, &key).await?,
-        };
-        let (level, max_lag_ms) = options.level.to_wire();
-        let request = v1::ReadKeyRequest {
-            topic: topic.to_owned(),
-            partition,
-            key: key.clone(),
-            after_version: options.after_version,
-            max_bytes: options.max_bytes,
-            level: level.into(),
-            max_lag_ms,
-        };
-        let target = match options.node {
-            Some(node) => Target::Node(node),
-            None => Target::Leader(topic.to_owned(), partition),
-        };
+        let (target, request) = self.key_request(topic, key.into(), &options).await?;
         let response = self
             .shared
             .call(&target, self.shared.call_policy(true), |connection| {
@@ -182,6 +167,33 @@ impl Client {
         // This refreshes the topic's metadata if it is stale.
         self.partition_count(topic).await?;
         Ok(self.shared.topic_metadata(topic, self.shared.deadline()).await?.partition_of(key))
+    }
+
+    async fn key_request(
+        &self,
+        topic: &str,
+        key: Bytes,
+        options: &ReadKeyOptions,
+    ) -> Result<(Target, v1::ReadKeyRequest), CallError> {
+        let partition = match options.partition {
+            Some(partition) => partition,
+            None => self.partition_of_key(topic, &key).await?,
+        };
+        let (level, max_lag_ms) = options.level.to_wire();
+        let request = v1::ReadKeyRequest {
+            topic: topic.to_owned(),
+            partition,
+            key,
+            after_version: options.after_version,
+            max_bytes: options.max_bytes,
+            level: level.into(),
+            max_lag_ms,
+        };
+        let target = match options.node {
+            Some(node) => Target::Node(node),
+            None => Target::Leader(topic.to_owned(), partition),
+        };
+        Ok((target, request))
     }
 }
 

@@ -132,7 +132,7 @@ pub use group::{
 };
 pub use group_description::{GroupDescription, GroupMember, PartitionLag};
 pub use groups::{GroupOffset, Groups, GroupsPage};
-pub use key::{KeyPage, KeyVersion, ReadKeyOptions, VersionedRecord};
+pub use key::{BackwardPage, KeyList, KeyPage, KeyVersion, ReadKeyOptions, VersionedRecord};
 pub use options::ConnectOptions;
 pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};
 pub use quipu_batch::{Envelope, Header, ProducerIdentity};

@@ -35,6 +35,8 @@ pub enum Exposure {
     Kafka(&'static str),
     /// Clients that append, search and filter events.
     Events(&'static str),
+    /// Clients that expect versions of keys.
+    Aggregates(&'static str),
     /// Users that are revoked.
     Access(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
@@ -112,7 +114,7 @@ macro_rules! planted_bugs {
     };
 }
 
-use Exposure::{Access, Cuts, Events, Groups, Kafka, Seeds};
+use Exposure::{Access, Aggregates, Cuts, Events, Groups, Kafka, Seeds};
 
 planted_bugs! {
     AckBeforeSync: "durable", ["acked_appends_survive", "raft_safety"],
@@ -183,6 +185,9 @@ planted_bugs! {
     SearchBeforeBarrier: "linearizable", ["linearizable_reads"], Seeds("none"), true;
     KeyReadBeforeBarrier: "linearizable", ["linearizable_reads"], Seeds("none"), true;
     CheckpointMissesKey: "conditional", ["checkpoints_rebuild_replicas"], Events("none"), true;
+    QueuedRowsIgnored: "conditional", ["one_value_per_offset", "conditions_hold"],
+        Aggregates("slow-disk"), true;
+    HeaderVersionAtLeast: "conditional", ["one_value_per_offset"], Aggregates("none"), true;
 }
 
 #[cfg(test)]
@@ -209,7 +214,7 @@ mod tests {
     fn the_faults_that_a_bug_needs_exist() {
         for planted in PLANTED_BUGS {
             if let Seeds(faults) | Groups(faults) | Kafka(faults) | Events(faults)
-            | Access(faults) = planted.exposure
+            | Aggregates(faults) | Access(faults) = planted.exposure
             {
                 assert!(FaultChoice::parse(faults).is_ok(), "{:?}: {faults}", planted.bug);
             }

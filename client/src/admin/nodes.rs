@@ -66,7 +66,7 @@ pub struct NodeStatus {
     pub moves_left: u32,
     /// During a removal: the size of those groups, in bytes.
     pub bytes_left: u64,
-    /// During a removal: why the first few of those moves are waiting.
+    /// Why the first few of those moves are waiting, and how far the node's own snapshots are.
     pub waits: Vec<String>,
 }
 

@@ -30,8 +30,8 @@ pub(crate) use access::{
 pub(crate) use append::{AppendArgs, CompressionArg, InputArg};
 pub(crate) use bench::{
     AppendBenchArgs, BatchArgs, BenchCommand, DiskBenchArgs, EventsBenchArgs, FailoverBenchArgs,
-    FaultArg, GroupsBenchArgs, IdleBenchArgs, LatencyBenchArgs, OperateBenchArgs, PayloadArg,
-    ReadBenchArgs, ReadMode, TargetArgs, TimeArgs, TopicArgs, ValueArgs,
+    FaultArg, GroupsBenchArgs, IdleBenchArgs, KeysBenchArgs, LatencyBenchArgs, OperateBenchArgs,
+    PayloadArg, ReadBenchArgs, ReadMode, TargetArgs, TimeArgs, TopicArgs, ValueArgs,
 };
 pub(crate) use cluster::{ClusterCommand, DownArgs, UpArgs};
 pub(crate) use consume::ConsumeArgs;
@@ -40,7 +40,7 @@ pub(crate) use events::{FoldArgs, GetArgs, SearchArgs, SpanArgs, StateArgs, Trac
 pub(crate) use group::{CommitArgs, GroupCommand, LagArgs, SeekArgs};
 pub(crate) use node::{NodeCommand, WaitArgs};
 pub(crate) use partition::{Before, MoveArgs, PartitionCommand};
-pub(crate) use read::{DEFAULT_FORMAT, KEY_FORMAT, LevelArg, OnGap, ReadArgs};
+pub(crate) use read::{DEFAULT_FORMAT, KEY_FORMAT, KeysArgs, LevelArg, OnGap, ReadArgs};
 pub(crate) use rebalance::{ApplyArgs, RebalanceCommand};
 pub(crate) use topic::{CreateArgs, TopicCommand};
 pub(crate) use upgrade::{PaceArgs, RollbackArgs, RunArgs, UpgradeCommand};
@@ -131,6 +131,7 @@ pub(crate) enum Command {
     Topic(TopicCommand),
     Append(AppendArgs),
     Read(ReadArgs),
+    Keys(KeysArgs),
     Consume(ConsumeArgs),
     Get(GetArgs),
     Trace(TraceArgs),

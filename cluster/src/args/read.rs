@@ -1,4 +1,4 @@
-//! Arguments of `quipu read`.
+//! Arguments of `quipu read` and `quipu keys`.
 
 use quipu_client::OutOfRange;
 
@@ -22,6 +22,9 @@ pub(crate) struct ReadArgs {
     /// With --key: read only records after this version
     #[arg(long, value_name = "VERSION", requires = "key", default_value_t = 0)]
     pub(crate) after_version: u64,
+    /// With --key: the newest record first, so that -n N reads the last N
+    #[arg(long, requires = "key")]
+    pub(crate) backward: bool,
     #[arg(short = 'w', long = "where", value_name = "FILTER", value_parser = super::events::filter,
         help = super::events::FILTER_HELP)]
     pub(crate) filter: Option<String>,
@@ -64,6 +67,21 @@ pub(crate) struct ReadArgs {
         "Format of a printed record: {} [default: {DEFAULT_FORMAT}, with --key {KEY_FORMAT}]",
         template::GRAMMAR))]
     pub(crate) format: Option<Template>,
+}
+
+/// List the keys of a topic with their versions
+///
+/// The topic needs keys=indexed. Keys whose records retention has all deleted are left out.
+#[derive(Debug, clap::Args)]
+pub(crate) struct KeysArgs {
+    /// Name of the topic
+    pub(crate) topic: String,
+    /// List only this partition; may be repeated
+    #[arg(short, long = "partition", value_name = "P")]
+    pub(crate) partitions: Vec<u32>,
+    /// Stop after N keys
+    #[arg(short = 'n', long, value_name = "N")]
+    pub(crate) count: Option<usize>,
 }
 
 /// What to do where retention has taken records before they were read.

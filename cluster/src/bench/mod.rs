@@ -4,7 +4,8 @@
 //! - `target`: the cluster under test, by default a temporary one;
 //! - `load`, `steady`, `pace`, `chunk`, `payload`: load generation;
 //! - `meter`: throughput and latency; `sample`: resource use;
-//! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`: the benchmarks;
+//! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`, `keys`: the
+//!   benchmarks;
 //! - `figure`, `report`, `plot`: output.
 
 mod append;
@@ -15,6 +16,7 @@ mod failover;
 pub(crate) mod figure;
 mod groups;
 mod idle;
+mod keys;
 mod load;
 mod meter;
 mod operate;
@@ -53,6 +55,7 @@ async fn run_one(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<(
         BenchCommand::Read(args) => read::run(global, &args).await,
         BenchCommand::Failover(args) => failover::run(global, &args).await,
         BenchCommand::Events(args) => events::run(global, &args).await,
+        BenchCommand::Keys(args) => keys::run(global, &args).await,
         BenchCommand::Idle(args) => idle::run(global, &args).await,
         BenchCommand::Disk(args) => disk::run(global, &args).await,
         BenchCommand::Groups(args) => groups::run(global, &args).await,

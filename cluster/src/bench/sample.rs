@@ -72,6 +72,11 @@ impl Sample {
         Ok(Sample { nodes, client: NodeSample::of(0, std::process::id(), None)? })
     }
 
+    /// The most resident memory that any node has had since its start.
+    pub(super) fn rss_bytes_peak(&self) -> u64 {
+        self.nodes.iter().map(|node| node.usage.resident_bytes_max).max().unwrap_or(0)
+    }
+
     /// Returns the usage rates since an earlier sample.
     pub(super) fn since(&self, earlier: &Sample) -> Cost {
         let nodes = self.nodes.iter().filter_map(|after| {

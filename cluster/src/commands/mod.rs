@@ -10,6 +10,7 @@ mod confirm;
 mod consume;
 mod context;
 mod group;
+mod keys;
 mod man;
 mod node;
 mod offsets;
@@ -52,6 +53,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Get(args) => Box::pin(trace::get(&global, args)).await,
         Command::Trace(args) => until_pipe_closed(Box::pin(trace::trace(&global, args))).await,
         Command::State(args) => Box::pin(state::state(&global, args)).await,
+        Command::Keys(args) => Box::pin(keys::list(&global, args)).await,
         Command::History(args) => Box::pin(state::history(&global, args)).await,
         Command::Diff(args) => Box::pin(state::diff(&global, args)).await,
         Command::Consume(args) => Box::pin(consume::run(&global, args)).await,

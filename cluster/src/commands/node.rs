@@ -185,8 +185,8 @@ fn status_text(node: &NodeStatus) -> String {
     }
     if node.standing == Standing::Removing {
         lines.push(format!("{} groups to move, {}", node.moves_left, bytes(node.bytes_left)));
-        lines.extend(node.waits.iter().map(|why| format!("  {why}")));
     }
+    lines.extend(node.waits.iter().map(|why| format!("  {why}")));
     lines.join("\n") + "\n"
 }
 

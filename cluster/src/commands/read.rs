@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::{StreamExt as _, TryStreamExt as _};
-use quipu_cel::{Event, Filter};
 use quipu_client::{
     Client, ConsumeError, ConsumedRecord, Consumer, ConsumerConfig, FetchOptions, ReadError,
-    ReadKeyOptions, ReadLevel, StartAt,
+    ReadLevel, StartAt,
 };
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
@@ -20,8 +19,7 @@ use tokio::time::Instant;
 
 use crate::args::{DEFAULT_FORMAT, GlobalArgs, KEY_FORMAT, LevelArg, OnGap, ReadArgs};
 use crate::commands::printer::{self, Printer};
-use crate::commands::{connect, offsets};
-use crate::failure::usage;
+use crate::commands::{connect, keys, offsets};
 use crate::output::note;
 
 /// Fetched batches queued for printing, over all partitions. Each holds about [`FETCH_BYTES`].
@@ -49,7 +47,7 @@ pub(super) async fn run(global: &GlobalArgs, args: ReadArgs) -> anyhow::Result<(
     let partitions = offsets::partitions(&client, &args.topic, &args.partitions).await?;
     let printer = Printer::new(format, args.count);
     if let Some(key) = &args.key {
-        return read_key(&client, &args, key, printer).await;
+        return keys::read(&client, &args, key, printer).await;
     }
     if args.follow {
         return follow(&client, &args, &partitions, printer).await;
@@ -57,56 +55,12 @@ pub(super) async fn run(global: &GlobalArgs, args: ReadArgs) -> anyhow::Result<(
     read_to_end(&client, &args, &partitions, printer).await
 }
 
-fn level(arg: LevelArg) -> ReadLevel {
+pub(super) fn level(arg: LevelArg) -> ReadLevel {
     match arg {
         LevelArg::Linearizable => ReadLevel::Linearizable,
         LevelArg::Committed => ReadLevel::Committed,
         LevelArg::Bounded(ms) => ReadLevel::Bounded(Duration::from_millis(ms.into())),
     }
-}
-
-/// Prints one key's records page by page, up to its latest version when the last page is read.
-async fn read_key(
-    client: &Client,
-    args: &ReadArgs,
-    key: &str,
-    mut printer: Printer,
-) -> anyhow::Result<()> {
-    let partition = match args.partitions[..] {
-        [] => None,
-        [partition] => Some(partition),
-        [..] => {
-            return usage("all records of a key are in one partition; name at most one with -p");
-        }
-    };
-    let mut options = ReadKeyOptions {
-        after_version: args.after_version,
-        level: level(args.level.unwrap_or(LevelArg::Linearizable)),
-        max_bytes: FETCH_BYTES,
-        partition,
-        node: args.node,
-    };
-    let filter = args.filter.as_deref().map(Filter::new).transpose()?;
-    while !printer.is_done() {
-        let read = client.read_key(&args.topic, key.to_owned(), options.clone()).await;
-        let page = read.map_err(|error| match error {
-            ReadError::KeyGone { version } => anyhow::Error::from(error).context(format!(
-                "use --after-version {version} to read the records of key {key} that are left"
-            )),
-            other => other.into(),
-        })?;
-        for versioned in &page.records {
-            let event = Event { partition: page.partition, record: versioned.record.view() };
-            let verdict = filter.as_ref().map(|filter| filter.evaluate(&event)).transpose()?;
-            if verdict.is_none_or(|verdict| verdict.is_wanted) {
-                printer.print_versioned(std::slice::from_ref(versioned))?;
-            }
-        }
-        printer.flush()?;
-        let Some(after_version) = page.next_after() else { break };
-        options.after_version = after_version;
-    }
-    printer.flush()
 }
 
 async fn read_to_end(

@@ -69,7 +69,7 @@ fn print_json(record: &ConsumedRecord, version: Option<u64>, out: &mut Vec<u8>) 
 }
 
 /// Appends `"name":"text"`, `"name_base64":"…"` for binary data, or `"name":null`.
-fn push_bytes(out: &mut Vec<u8>, name: &str, bytes: Option<&[u8]>) {
+pub(crate) fn push_bytes(out: &mut Vec<u8>, name: &str, bytes: Option<&[u8]>) {
     match bytes.map(|bytes| str::from_utf8(bytes).map_err(|_| bytes)) {
         None => out.extend_from_slice(format!(",\"{name}\":null").as_bytes()),
         Some(Ok(text)) => {

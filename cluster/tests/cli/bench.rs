@@ -64,6 +64,15 @@ fn appending_is_measured_at_a_cluster_that_lives_as_long_as_the_run() {
 }
 
 #[test]
+fn keys_keep_their_versions_through_a_kill_and_on_a_new_replica() {
+    let folder = tempfile::tempdir().unwrap();
+    let keys = object(&bench(folder.path(), "keys --keys 10000 --seconds 1").output().unwrap());
+    for figure in ["many_keys_rate", "start_after_kill_s", "new_replica_s", "rss_bytes_max"] {
+        assert!(median(&keys, figure) > 0.0, "{figure}");
+    }
+}
+
+#[test]
 fn readers_get_what_is_appended() {
     let folder = tempfile::tempdir().unwrap();
     let run = "read --mode tail --rate 300 --readers 2 --partitions 2 --seconds 2 --warmup 1";

@@ -10,18 +10,22 @@
 use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
+use bytes::Bytes;
 use node::probe::{self, PartitionMachine, StateMachine as _};
 use node::storage::entry::{self, EntryKind};
+use node::storage::keys::KeyKind;
 use node::storage::memory::MemoryEngine;
-use node::storage::{Durability, Engine as _, Space, keys};
+use node::storage::{Durability, Engine as _, Space, keys, row};
 use node_core::ids::GroupId;
 use node_core::partition::{
-    AdvanceStart, CheckpointLimits, CheckpointSummary, LogCommand, PartitionState,
+    AdvanceStart, CheckpointLimits, CheckpointSummary, LogCommand, PartitionState, SeenId,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 
 use crate::violation::Violation;
+
+const PAGE_ROWS: usize = 256;
 
 /// Checks every partition on a node's disk. Returns the number of checkpoints that it compared.
 pub fn check(node: u64, disk: &MemoryEngine) -> Result<u64, Violation> {
@@ -54,6 +58,7 @@ fn check_partition(disk: &MemoryEngine, group: GroupId) -> anyhow::Result<u64> {
         return Ok(0);
     }
     let limits = stored.checkpoint_limits();
+    let stored_state = original.state()?;
     let mut replayed = Replica::open(MemoryEngine::new(), group, limits)?;
     for checkpoint in stored.checkpoints() {
         let position = checkpoint.position;
@@ -61,25 +66,27 @@ fn check_partition(disk: &MemoryEngine, group: GroupId) -> anyhow::Result<u64> {
         // The entries up to the checkpoint at the log start are deleted.
         if stored.start_checkpoint() != Some(*checkpoint) {
             replayed.replay(disk, position.index)?;
-            let expected = replayed.machine.state().clone();
-            compare(&expected, rebuilt.machine.state())
+            let expected = replayed.state()?;
+            compare(&expected, &rebuilt.state()?)
                 .with_context(|| format!("a replica built from the checkpoint at {position}"))?;
-            compare(&expected, replayed.rebuild_from(checkpoint)?.machine.state())
+            compare(&expected, &replayed.rebuild_from(checkpoint)?.state()?)
                 .with_context(|| format!("a copy of a new replica, at {position},"))?;
         }
         replayed = rebuilt;
     }
     replayed.replay(disk, applied.index)?;
-    compare(&stored, replayed.machine.state())
+    compare(&stored_state, &replayed.state()?)
         .with_context(|| format!("a replica that applied the log again, up to {applied},"))?;
     Ok(stored.checkpoints().len() as u64)
 }
 
 /// Compares two states after moving both log starts to the latest checkpoint.
-fn compare(expected: &PartitionState, actual: &PartitionState) -> anyhow::Result<()> {
-    let advance = advance_to(expected.checkpoints().last());
+fn compare(expected: &State, actual: &State) -> anyhow::Result<()> {
+    ensure!(expected.heads == actual.heads, "has stored other versions of keys");
+    ensure!(expected.ids == actual.ids, "has stored other event ids");
+    let advance = advance_to(expected.partition.checkpoints().last());
     let [expected, actual] = [expected, actual].map(|state| {
-        let mut state = state.clone();
+        let mut state = state.partition.clone();
         state.apply_advance_start(next_position(&state), &advance);
         state
     });
@@ -102,6 +109,13 @@ fn next_position(state: &PartitionState) -> RaftPosition {
     state.applied().map_or(first, |at| RaftPosition { index: at.index + 1, ..at })
 }
 
+/// A partition's state, with the rows that apply would load.
+struct State {
+    partition: PartitionState,
+    heads: Vec<Bytes>,
+    ids: Vec<SeenId>,
+}
+
 /// A partition's state machine and its disk, without Raft.
 struct Replica {
     group: GroupId,
@@ -115,6 +129,22 @@ impl Replica {
         Ok(Self { group, disk, machine })
     }
 
+    fn state(&self) -> anyhow::Result<State> {
+        let partition = self.machine.state().clone();
+        let generation = row::get(&self.disk, &keys::key_generation(self.group))?;
+        let generation =
+            generation.and_then(|body| body.first_chunk().copied()).map(u64::from_be_bytes);
+        let heads = row::list(&self.disk, &keys::key_heads_from(self.group, generation, 0))?;
+        let older =
+            partition.disk_tables().and_then(|tables| tables.ids).map_or(u64::MAX, |ids| ids.older);
+        let ids =
+            row::list(&self.disk, &keys::numbered(KeyKind::EventId, self.group, older..u64::MAX))?;
+        let mut ids = ids.into_iter().map(SeenId::decode).collect::<Result<Vec<_>, _>>()?;
+        // An unfinished transfer may have left later ids.
+        ids.retain(|id| id.offset < partition.next_offset());
+        Ok(State { partition, heads, ids })
+    }
+
     /// Moves this replica's log start to `checkpoint`, as retention would. Returns a new replica
     /// that has installed the snapshot there, and has restarted since.
     fn rebuild_from(&mut self, checkpoint: &CheckpointSummary) -> anyhow::Result<Self> {
@@ -126,6 +156,14 @@ impl Replica {
 
         let limits = self.machine.state().checkpoint_limits();
         let mut new = Self::open(MemoryEngine::new(), self.group, limits)?;
+        let (sender, receiver) =
+            self.machine.pages().zip(new.machine.pages()).context("no pages")?;
+        let mut staged = receiver.stage(snapshot.data.clone(), None)?;
+        while let Some(cursor) = staged.cursor {
+            let page = sender.read(snapshot.data.clone(), cursor, PAGE_ROWS)?;
+            staged = receiver.stage(snapshot.data.clone(), Some(page.data))?;
+            new.disk.write(std::mem::take(&mut staged.rows), Durability::Synced)?;
+        }
         new.disk.write(new.machine.install(snapshot.data)?, Durability::Synced)?;
         new.restart()?;
         Ok(new)

@@ -163,6 +163,7 @@ fn apply(
         LogCommand::Append(append) => state.apply_append(entry.at, &append),
         LogCommand::AdvanceStart(advance) => state.apply_advance_start(entry.at, &advance),
         LogCommand::Trim(trim) => state.apply_trim(entry.at, &trim),
+        LogCommand::IndexKeys(_) => unreachable!("the reference log has no keys"),
     };
     if let Some(made) = applied.checkpoint {
         checkpoint(made.summary.position, made.state_bytes);

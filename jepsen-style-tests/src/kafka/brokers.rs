@@ -48,7 +48,7 @@ pub struct Brokers {
     /// For each partition, the leader (if any) and the highest leader epoch seen.
     leaders: BTreeMap<i32, (Option<i32>, i32)>,
     /// The metadata must be refreshed.
-    pub(super) is_stale: bool,
+    pub is_stale: bool,
 }
 
 impl Brokers {

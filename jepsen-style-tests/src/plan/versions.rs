@@ -24,10 +24,12 @@ pub struct Versions {
     pub snapshot_after: u64,
 }
 
-/// Two consecutive releases.
+/// This build and another release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Pair {
+    /// The release before the previous one, and this build.
+    SecondLastAndThis,
     /// The previous release, and this build.
     LastAndThis,
     /// This build, and a future release with one more feature level.
@@ -45,7 +47,7 @@ pub enum Side {
 impl Versions {
     /// Draws the releases for the nodes with these ids.
     pub(super) fn draw(labels: impl Iterator<Item = u64>, rng: &mut fastrand::Rng) -> Self {
-        let pair = if rng.u8(0..3) == 0 { Pair::ThisAndNext } else { Pair::LastAndThis };
+        let pair = Pair::ALL[usize::from(rng.u8(0..3))];
         // Bootstrap with older nodes, newer nodes, or a mix.
         let first = match rng.u8(0..8) {
             0..=4 => Some(Side::Older),
@@ -64,10 +66,10 @@ impl Versions {
     /// The release that a node on this side announces.
     pub fn release(&self, side: Side) -> Release {
         match (self.pair, side) {
-            (Pair::LastAndThis, Side::Older) => last(),
-            (Pair::LastAndThis, Side::Newer) | (Pair::ThisAndNext, Side::Older) => {
-                Release::default()
-            }
+            (Pair::LastAndThis, Side::Older) => earlier(1),
+            (Pair::SecondLastAndThis, Side::Older) => earlier(2),
+            (Pair::SecondLastAndThis | Pair::LastAndThis, Side::Newer)
+            | (Pair::ThisAndNext, Side::Older) => Release::default(),
             (Pair::ThisAndNext, Side::Newer) => next(),
         }
     }
@@ -78,18 +80,21 @@ impl Versions {
     }
 }
 
+impl Pair {
+    const ALL: [Self; 3] = [Self::ThisAndNext, Self::SecondLastAndThis, Self::LastAndThis];
+}
+
 impl Side {
     fn draw(rng: &mut fastrand::Rng) -> Self {
         if rng.bool() { Self::Older } else { Self::Newer }
     }
 }
 
-/// The release before this build's.
-fn last() -> Release {
-    let this = LEVELS.last().map_or("", |notes| notes.release);
-    let last = LEVELS.iter().rfind(|notes| notes.release != this);
-    let last = last.map_or(this, |notes| notes.release);
-    Release::acting_as(last).expect("it stands in the list")
+/// The release that came `count` releases before this build's.
+fn earlier(count: usize) -> Release {
+    let mut releases = Vec::from_iter(LEVELS.iter().rev().map(|notes| notes.release));
+    releases.dedup();
+    Release::acting_as(releases[count]).expect("it stands in the list")
 }
 
 /// A future release with one more feature level.
@@ -104,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_newer_release_supports_a_level_that_the_older_one_does_not() {
-        for pair in [Pair::LastAndThis, Pair::ThisAndNext] {
+        for pair in Pair::ALL {
             let versions = Versions { pair, starts: BTreeMap::new(), snapshot_after: 1 };
             let [older, newer] = [Side::Older, Side::Newer].map(|side| versions.release(side));
             assert!(newer.levels.contains(older.levels.max), "{pair:?}");

@@ -1,5 +1,5 @@
 //! Clients that concurrently update event-sourced aggregates: each reads a key, and appends to it
-//! conditionally on its version.
+//! conditionally on its version, by gRPC or by Kafka's protocol.
 //!
 //! The history models each key as a partition, and its version as the end offset. The partition
 //! checkers thus apply to keys: only one append wins a version, no acknowledged event is lost, and
@@ -9,15 +9,16 @@ use quipu_client::{
     AppendError, AppendOptions, AppendRecord, Client, KeyVersion, NewTopic, ReadKeyOptions,
 };
 
+use super::kafka::versions::ConditionalProducer;
 use super::{Worker, value_of};
 use crate::history::{Answer, Call};
 
-const NAME: &str = "aggregates";
+pub(super) const NAME: &str = "aggregates";
 /// The first partition number for keys in the history, above all real partitions.
-const NUMBERS_FROM: u32 = 1_000_000;
+pub(super) const NUMBERS_FROM: u32 = 1_000_000;
 /// Few keys, so that clients conflict.
 const KEYS: u32 = 6;
-const PARTITIONS: u32 = 2;
+pub(super) const PARTITIONS: u32 = 2;
 /// Longest pause between two calls, in milliseconds.
 const PAUSE_MS_MAX: u64 = 60;
 
@@ -30,6 +31,7 @@ pub async fn change(mut worker: Worker) {
     if !worker.create_topic(&client, topic).await {
         return;
     }
+    let mut kafka = ConditionalProducer::new(&worker);
     let mut known = [0_u64; KEYS as usize];
     while worker.is_working() {
         worker.pause(PAUSE_MS_MAX).await;
@@ -37,6 +39,7 @@ pub async fn change(mut worker: Worker) {
         let version = &mut known[usize::try_from(key).expect("a few")];
         *version = match worker.rng.u8(0..3) {
             0 => read(&worker, &client, key, *version).await.unwrap_or(*version),
+            1 => kafka.append(&mut worker, key, *version).await.unwrap_or(*version),
             _ => append(&mut worker, &client, key, *version).await,
         };
     }
@@ -51,7 +54,7 @@ pub async fn change(mut worker: Worker) {
     }
 }
 
-fn name_of(key: u32) -> String {
+pub(super) fn name_of(key: u32) -> String {
     format!("aggregate-{key}")
 }
 

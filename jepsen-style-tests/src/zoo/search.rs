@@ -101,6 +101,9 @@ impl BugSearch {
             Exposure::Seeds(faults) => self.run_seeds(faults, Workload::Mixed, &mut verdict)?,
             Exposure::Groups(faults) => self.run_seeds(faults, Workload::Groups, &mut verdict)?,
             Exposure::Kafka(faults) => self.run_seeds(faults, Workload::Kafka, &mut verdict)?,
+            Exposure::Aggregates(faults) => {
+                self.run_seeds(faults, Workload::Aggregates, &mut verdict)?
+            }
             Exposure::Events(faults) => self.run_seeds(faults, Workload::Events, &mut verdict)?,
             Exposure::Access(faults) => self.run_seeds(faults, Workload::Access, &mut verdict)?,
             Exposure::Cuts => cut(&mut verdict)?,
@@ -216,6 +219,7 @@ fn table(verdicts: &[Verdict]) -> String {
             Exposure::Seeds(faults) => faults.to_owned(),
             Exposure::Groups(faults) => format!("{faults}; groups"),
             Exposure::Kafka(faults) => format!("{faults}; Kafka clients"),
+            Exposure::Aggregates(faults) => format!("{faults}; aggregates"),
             Exposure::Events(faults) => format!("{faults}; events"),
             Exposure::Access(faults) => format!("{faults}; users"),
             Exposure::Cuts => "every write and sync of one node".to_owned(),

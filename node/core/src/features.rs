@@ -15,7 +15,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{InvalidNameError, NodeVersion};
 
 /// The levels that this build reads and writes.
-pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(5) };
+pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(6) };
 
 /// Every level this build knows, from the first.
 pub const LEVELS: &[LevelNotes] = &[
@@ -44,6 +44,12 @@ pub const LEVELS: &[LevelNotes] = &[
         adds: "all of Kafka's topic settings, settings of the cluster, several listeners, leader \
                epochs and expiry of group offsets, forgotten Kafka producers that go on, \
                protection against torn blocks",
+    },
+    LevelNotes {
+        level: FeatureLevel(6),
+        release: "0.4",
+        adds: "keys and unique ids without a limit, a key index for a topic that has records, \
+               expected versions in headers",
     },
 ];
 
@@ -110,6 +116,9 @@ impl FeatureLevel {
 
     /// Each sync of a segment also writes a copy of its last block.
     pub const DOUBLEWRITE: FeatureLevel = FeatureLevel(5);
+
+    /// Keys and ids are on disk, keys can be indexed later, and records can expect versions.
+    pub const KEYS_ON_DISK: FeatureLevel = FeatureLevel(6);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -29,13 +29,15 @@ pub const ENTRY_BYTES_MAX: usize = 40 * 1024 * 1024;
 /// Records that one batch may claim to hold. Bounds how far one batch can move a sequence.
 pub const BATCH_RECORDS_MAX: u32 = 1_000_000;
 
-/// Keys whose versions one partition tracks; records with further keys are rejected. Keys never
-/// expire. Chosen for 35 MB of memory on each replica, and a checkpoint of 20 MB, which still fits
-/// in one message.
+/// Keys of a partition that keeps them in memory, below feature level 6; records with further keys
+/// are rejected. Chosen for 35 MB of memory, and a checkpoint that fits in one message.
 pub const KEYS_MAX: usize = 500_000;
-/// Event ids that one partition remembers for deduplication; beyond this, the oldest batch is
-/// evicted early. Chosen like [`KEYS_MAX`]: 30 to 60 MB of memory on each replica.
+/// Event ids of such a partition; beyond this, the oldest batch is evicted early.
 pub const IDS_MAX: usize = 500_000;
+/// Stored rows in one page of a snapshot: about 1 MiB of keys.
+pub const PAGE_ROWS_MAX: usize = 16_384;
+/// Records in one row of back pointers: 8 KiB, which a read by key decodes for one pointer.
+pub const POINTER_ROW_RECORDS: usize = 1_024;
 
 /// Expected key versions in one append.
 pub const EXPECTED_VERSIONS_MAX: usize = 1_000;

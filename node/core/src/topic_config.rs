@@ -213,7 +213,9 @@ impl TopicConfig {
 
     /// Changes the settings of an existing topic atomically.
     pub fn alter(&mut self, changes: &[ConfigChange]) -> Result<(), ConfigError> {
-        if let Some(change) = changes.iter().find(|change| change.setting.is_fixed()) {
+        // Older releases apply this command too, and none of them changes `keys`.
+        let is_fixed = |setting: Setting| setting.is_fixed() || setting == Setting::Keys;
+        if let Some(change) = changes.iter().find(|change| is_fixed(change.setting)) {
             return Err(ConfigError::Fixed { setting: change.setting });
         }
         let mut next = self.clone();
@@ -227,6 +229,10 @@ impl TopicConfig {
 
     /// Rejects `next` if it changes a setting that is fixed.
     pub fn check_change(&self, next: &TopicConfig) -> Result<(), ConfigError> {
+        if self.keys_indexed && !next.keys_indexed {
+            let reason = "keys=indexed can't be turned off: the versions of keys would be lost";
+            return Err(ConfigError::Conflict { reason });
+        }
         if let Some(change) = self.changes_to(next).iter().find(|change| change.setting.is_fixed())
         {
             return Err(ConfigError::Fixed { setting: change.setting });

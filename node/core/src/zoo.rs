@@ -142,7 +142,11 @@ bugs! {
     KeyReadBeforeBarrier: "key-read-before-barrier",
         "a read of a key takes the end of the log before it waits for the read index";
     CheckpointMissesKey: "checkpoint-misses-key",
-        "a checkpoint leaves out a key that changed only in the first record after the last one";
+        "a checkpoint loses the key of its last record when that key changes again";
+    QueuedRowsIgnored: "queued-rows-ignored",
+        "apply reads a key's version from the store while a newer one waits to be written";
+    HeaderVersionAtLeast: "header-version-at-least",
+        "the condition in a record's header holds if the key has a later version";
 }
 
 /// Whether this process has the bug.

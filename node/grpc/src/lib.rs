@@ -29,6 +29,7 @@ mod events;
 mod follow;
 mod groups;
 mod health;
+mod keys;
 mod log;
 mod login;
 mod peer_access;
@@ -47,6 +48,7 @@ use quipu_proto::v1::access_server::AccessServer;
 use quipu_proto::v1::admin_server::AdminServer;
 use quipu_proto::v1::events_server::EventsServer;
 use quipu_proto::v1::groups_server::GroupsServer;
+use quipu_proto::v1::keys_server::KeysServer;
 use quipu_proto::v1::log_server::LogServer;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
@@ -57,6 +59,7 @@ use self::admission::Admission;
 use self::events::EventsService;
 use self::groups::GroupsService;
 use self::health::Serving;
+use self::keys::KeysService;
 use self::log::LogService;
 use self::login::for_clients;
 pub use self::serve::serve;
@@ -83,6 +86,9 @@ pub(crate) fn services(ctx: Arc<RequestContext>) -> Routes {
     let events = EventsServer::new(EventsService)
         .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let keys = KeysServer::new(KeysService)
+        .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let groups = GroupsServer::new(GroupsService)
         .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
@@ -94,6 +100,7 @@ pub(crate) fn services(ctx: Arc<RequestContext>) -> Routes {
         .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
     let routes = Routes::new(for_clients(&ctx, admission.over(log)))
         .add_service(for_clients(&ctx, admission.over(events)))
+        .add_service(for_clients(&ctx, admission.over(keys)))
         .add_service(for_clients(&ctx, admission.over(groups)))
         .add_service(for_clients(&ctx, admission.over(admin)))
         .add_service(for_clients(&ctx, admission.over(access)))

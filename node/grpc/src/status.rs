@@ -46,7 +46,7 @@ impl IntoGrpc for ApiError {
             Detail::BatchBytesMax(bytes) => error.batch_bytes_max = Some(bytes),
             Detail::ProducerEpoch(epoch) => error.producer_epoch = Some(epoch.into()),
             Detail::SequenceExpected(sequence) => error.sequence_expected = Some(sequence),
-            Detail::KeyVersion { key, version } => {
+            Detail::KeyVersion { key, version } | Detail::RecordVersion { key, version, .. } => {
                 error.key_version = Some(v1::KeyVersion { key, version });
             }
             Detail::CommittedOffset(offset) => error.committed_offset = Some(offset),

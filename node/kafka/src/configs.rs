@@ -17,6 +17,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use node_core::ids::NodeLabel;
 use node_core::settings::{self as catalog, Definition, Edit, EditKind, Scope, Values};
+use node_core::topic_config::Setting;
 use quipu_proto::v1::ErrorCode;
 
 use super::broker_settings;
@@ -166,7 +167,7 @@ pub(super) async fn list(
 pub(super) fn of_new_topic<'a>(
     given: impl Iterator<Item = (&'a str, Option<&'a str>)>,
 ) -> ApiResult<Vec<Edit>> {
-    known(catalog::TOPIC, given.map(|(name, value)| set(name, value)).collect())
+    known(catalog::TOPIC, &Setting::ALL, given.map(|(name, value)| set(name, value)).collect())
 }
 
 /// Marks the items beyond the limit for one request as failed.
@@ -253,8 +254,15 @@ fn set(name: &str, value: Option<&str>) -> Edit {
 
 /// Rejects edits of unknown settings. As in Kafka, deleting one is ignored: MirrorMaker deletes all
 /// settings that its source has, of whatever version.
-fn known(definitions: &[Definition], mut edits: Vec<Edit>) -> ApiResult<Vec<Edit>> {
-    let is_known = |edit: &Edit| definitions.iter().any(|definition| definition.name == edit.name);
+fn known(
+    definitions: &[Definition],
+    own: &[Setting],
+    mut edits: Vec<Edit>,
+) -> ApiResult<Vec<Edit>> {
+    let is_known = |edit: &Edit| {
+        definitions.iter().any(|definition| definition.name == edit.name)
+            || own.iter().any(|setting| setting.name() == edit.name)
+    };
     edits.retain(|edit| edit.kind != EditKind::Delete || is_known(edit));
     let Some(Edit { name, .. }) = edits.iter().find(|edit| !is_known(edit)) else {
         return Ok(edits);
@@ -277,7 +285,8 @@ async fn change(
     if edits.iter().map(|edit| &edit.name).collect::<BTreeSet<_>>().len() < edits.len() {
         return Err(ApiError::invalid("a setting is named twice"));
     }
-    let changed = match known(&definitions(&owner), edits) {
+    let own: &[Setting] = if matches!(owner, Owner::Topic(_)) { &Setting::ALL } else { &[] };
+    let changed = match known(&definitions(&owner), own, edits) {
         Ok(edits) if validate_only => service::check(ctx, &owner, &edits).await,
         Ok(edits) => service::alter(ctx, &owner, &edits).await,
         Err(error) => Err(error),

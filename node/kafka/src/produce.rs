@@ -169,9 +169,10 @@ async fn answer(ctx: &RequestContext, sent: Sent) -> PartitionProduceResponse {
 
 /// Lists the invalid records. Only the first gets the message, to keep the response small.
 fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
-    let (Detail::InvalidRecords(indexes) | Detail::InvalidTimestamps(indexes)) = &api_error.detail
-    else {
-        return Vec::new();
+    let indexes = match &api_error.detail {
+        Detail::InvalidRecords(indexes) | Detail::InvalidTimestamps(indexes) => indexes,
+        Detail::RecordVersion { record, .. } => std::slice::from_ref(record),
+        _ => return Vec::new(),
     };
     let mut text = Some(errors::text(api_error));
     let error = |index: &u32| {

@@ -27,6 +27,7 @@ use super::log_store::{GroupLog, LogStore};
 use super::machine::Machine;
 use super::network::Network;
 use super::rounds::{ReadRounds, confirmed_index};
+use super::transfer::Transfers;
 use super::types::{Applied, Command, Raft, ReplicaNode, Reply, Types, WriteResult, term_of};
 use node_runtime::limits;
 
@@ -142,6 +143,7 @@ pub struct RaftGroup {
     rounds: ReadRounds,
     confirmer: Confirmer,
     pub(super) notices: CommitNotices,
+    pub(super) transfers: Arc<Transfers>,
     /// The highest term in which this replica rejected a candidate for its shorter log.
     pub(super) outranked_term: AtomicU64,
 }
@@ -209,6 +211,7 @@ impl RaftGroup {
         let raft = raft.map_err(stopped)?;
         let pause = ProposalPause::default();
         let rounds = ReadRounds::default();
+        let transfers = network.transfers.clone();
         let confirmer = Confirmer::new(network);
         Ok(Self {
             group,
@@ -221,6 +224,7 @@ impl RaftGroup {
             rounds,
             confirmer,
             notices,
+            transfers,
             outranked_term: AtomicU64::new(0),
         })
     }

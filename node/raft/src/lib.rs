@@ -9,7 +9,7 @@
 //! - openraft's traits: `log_store` with its cache `tail`, `machine`, `network`, `runtime`,
 //!   `types`. `wire` has the encodings.
 //! - Replication streams: `commit_notices` (delays empty requests), `in_flight` (send times),
-//!   `purge_guard` (ends streams that need a snapshot).
+//!   `purge_guard` (ends streams that need a snapshot), `transfer` (snapshots in pages).
 //! - [`peer`]: the gRPC connections that all groups share.
 //! - For tests and the simulator: [`harness`], [`probe`], and `planted` (planted bugs).
 
@@ -38,6 +38,7 @@ mod runtime;
 mod serve;
 mod state_machine;
 mod tail;
+mod transfer;
 mod types;
 mod wire;
 
@@ -45,5 +46,5 @@ pub use group::{GroupStatus, RaftGroup, RaftGroupError, RaftSummary, ReplicaAddr
 pub use log_store::{EntrySource, GroupLog, LogCommandBytes, UnrepairedError};
 pub use open::{GroupContext, OpenLog, RaftTiming, open_group, open_log};
 pub use serve::{ServeError, entry_for_repair, serve_stored_entry};
-pub use state_machine::{AppliedRows, StateMachine, StateSnapshot};
+pub use state_machine::{AppliedRows, Page, SnapshotPages, Staged, StateMachine, StateSnapshot};
 pub use types::{Applied, ReplicaNode};

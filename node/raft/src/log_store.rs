@@ -79,6 +79,7 @@ struct WriteState {
     /// Whether damaged entries are fetched from other replicas. Otherwise reading them fails.
     repairs: bool,
     unrepaired: Option<UnrepairedError>,
+    damaged_row: Option<StorageError>,
 }
 
 /// A damaged entry was needed, and no other replica could supply it.
@@ -380,6 +381,18 @@ impl GroupLog {
     /// The damaged entry whose repair failed, unless a later repair has succeeded.
     pub fn unrepaired(&self) -> Option<UnrepairedError> {
         self.write_state().unrepaired
+    }
+
+    /// A damaged row that apply or a snapshot has needed. Rows can't be repaired one by one.
+    pub fn damaged_row(&self) -> Option<StorageError> {
+        self.write_state().damaged_row.clone()
+    }
+
+    pub(super) fn note_damaged_row(&self, error: &io::Error) {
+        let source = error.get_ref().and_then(|source| source.downcast_ref());
+        if let Some(damaged @ StorageError::Damaged { .. }) = source {
+            self.write_state().damaged_row = Some(damaged.clone());
+        }
     }
 
     fn write_state(&self) -> MutexGuard<'_, WriteState> {

@@ -29,7 +29,7 @@ use node_storage::WriteBatch;
 
 /// The implementation of openraft's `RaftStateMachine`.
 pub(crate) struct Machine {
-    /// Shared with the thread that reads a snapshot.
+    /// Shared with the threads that read the store.
     state: Arc<Mutex<Box<dyn StateMachine>>>,
     log: Arc<GroupLog>,
     /// The index after the last entry that is applied and visible to readers.
@@ -83,7 +83,10 @@ impl Machine {
     }
 
     /// Runs `read`, which may block on the disk, off the async runtime.
-    async fn read<T: Send + 'static>(&self, read: fn(&mut dyn StateMachine) -> T) -> T {
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&mut dyn StateMachine) -> T + Send + 'static,
+    ) -> T {
         let state = self.state.clone();
         let read = move || read(&mut **state.lock());
         run_blocking(WorkClass::Consensus, read).await
@@ -95,14 +98,20 @@ impl Machine {
         self.applied_end.send_replace(end);
     }
 
-    fn apply_entry(&mut self, entry: Entry) -> io::Result<Applied> {
+    async fn apply_entry(&mut self, entry: Entry) -> io::Result<Applied> {
         let at = position(&entry.log_id);
         match entry.payload {
             EntryPayload::Blank => self.state().apply_blank(at),
             EntryPayload::Membership(membership) => {
                 self.state().apply_membership(at, wire::membership_to_bytes(&membership));
             }
-            EntryPayload::Normal(command) => return self.state().apply_command(at, command.0),
+            EntryPayload::Normal(command) => {
+                if !self.state().reads_store(&command.0) {
+                    return self.state().apply_command(at, command.0);
+                }
+                let applied = self.read(move |state| state.apply_command(at, command.0)).await;
+                return applied.inspect_err(|error| self.log.note_damaged_row(error));
+            }
         }
         Ok(Applied::Nothing)
     }
@@ -162,14 +171,18 @@ impl RaftStateMachine<Types> for Machine {
         let mut unfinished = 0;
         while let Some(entry) = entries.next().await {
             let (entry, responder) = entry?;
-            let applied = self.apply_entry(entry)?;
+            let applied = self.apply_entry(entry).await?;
             if let Some(responder) = responder {
                 responses.push((responder, applied));
             }
             unfinished += 1;
-            if unfinished >= limits::APPLY_ENTRIES_MAX {
+            let must_write = self.state().must_write_rows();
+            if must_write || unfinished >= limits::APPLY_ENTRIES_MAX {
                 self.finish(&mut responses);
                 unfinished = 0;
+            }
+            if must_write {
+                self.log.write_unsynced(WriteBatch::new()).await?;
             }
         }
         self.finish(&mut responses);

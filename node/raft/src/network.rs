@@ -25,6 +25,7 @@ use super::commit_notices::CommitNotices;
 use super::in_flight::InFlight;
 use super::log_store::GroupLog;
 use super::purge_guard::PurgeGuard;
+use super::transfer::Transfers;
 use super::types::{ReplicaNode, Snapshot, Types, Vote};
 use super::wire::{self, MalformedError};
 use crate::peer::{PeerError, PeerLink, Peers};
@@ -44,6 +45,7 @@ pub(super) struct Network {
     pub(super) peers: Arc<Peers>,
     pub(super) log: Arc<GroupLog>,
     pub(super) notices: CommitNotices,
+    pub(super) transfers: Arc<Transfers>,
     pub(super) metrics: Arc<Metrics>,
 }
 
@@ -57,6 +59,7 @@ pub(super) struct Route {
     purpose: Purpose,
     log: Arc<GroupLog>,
     notices: CommitNotices,
+    transfers: Arc<Transfers>,
     metrics: Arc<Metrics>,
 }
 
@@ -76,6 +79,7 @@ impl Network {
             purpose,
             log: self.log.clone(),
             notices: self.notices.clone(),
+            transfers: self.transfers.clone(),
             metrics: self.metrics.clone(),
         }
     }
@@ -257,10 +261,10 @@ impl RaftNetworkV2<Types> for Route {
             membership_log_id: membership.log_id().as_ref().map(wire::log_id_to_pb),
             membership: wire::membership_to_bytes(membership.membership()),
             data: snapshot.snapshot.clone(),
+            page: None,
         };
-        let bytes = request.data.len();
         let link = self.link();
-        let sending = link.install_snapshot(request, limits::SNAPSHOT_TIMEOUT);
+        let sending = self.transfers.send(&link, ReplicaId(self.target.replica), request);
         let response = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -270,7 +274,8 @@ impl RaftNetworkV2<Types> for Route {
             RPCError::Unreachable(error) => StreamingError::Unreachable(error),
             other => StreamingError::Unreachable(Unreachable::new(&other)),
         };
-        let response = response.map_err(|error| failed(error.into()))?;
+        let response = response.inspect_err(|error| self.log.note_damaged_row(error));
+        let (response, bytes) = response.map_err(|error| failed(unreachable(error)))?;
         self.metrics.raft.snapshots_sent.inc();
         self.metrics.raft.snapshots_sent_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
         let vote = wire::vote_from_pb(response.vote).map_err(|error| failed(error.into()))?;

@@ -15,6 +15,7 @@ use super::log_store::{EntrySource, GroupLog, LogParts};
 use super::machine::Machine;
 use super::network::Network;
 use super::state_machine::StateMachine;
+use super::transfer::Transfers;
 use crate::peer::Peers;
 use node_runtime::config::NodeConfig;
 use node_runtime::limits;
@@ -96,6 +97,7 @@ pub fn open_group(
             let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
             metrics.raft.snapshots_installed_bytes.inc_by(bytes);
         });
+        let transfers = Arc::new(Transfers::new(state.pages()));
         let (machine, applied_end) = Machine::new(state, log.clone(), installed);
         // Every node acts on the metadata, so its commits must reach followers without delay.
         let notices = match group {
@@ -104,6 +106,7 @@ pub fn open_group(
         };
         let network = Network {
             notices: notices.clone(),
+            transfers,
             cluster_id: context.cluster_id,
             group,
             replica,

@@ -145,7 +145,21 @@ impl RaftGroup {
         Ok(())
     }
 
+    /// Installs a snapshot, or asks for its next page.
     pub async fn serve_snapshot(
+        self: &Arc<Self>,
+        request: pb::InstallSnapshotRequest,
+    ) -> Result<pb::InstallSnapshotResponse, ServeError> {
+        // In a task, because a cancelled request would release the lock before its write is done.
+        let group = self.clone();
+        let served = tokio::spawn(async move {
+            let _receiving = group.transfers.receiving.lock().await;
+            group.receive_snapshot(request).await
+        });
+        served.await.map_err(stopped)?
+    }
+
+    async fn receive_snapshot(
         &self,
         request: pb::InstallSnapshotRequest,
     ) -> Result<pb::InstallSnapshotResponse, ServeError> {
@@ -162,7 +176,19 @@ impl RaftGroup {
         if let Some(last) = last_log_id
             && self.already_has_snapshot(&vote, last).await
         {
-            return Ok(pb::InstallSnapshotResponse { vote: Some(wire::vote_to_pb(&vote)) });
+            return Ok(pb::InstallSnapshotResponse {
+                vote: Some(wire::vote_to_pb(&vote)),
+                cursor: None,
+            });
+        }
+        // openraft ignores a snapshot that is applied already, and its pages would be stale.
+        let applied_end = *self.applied_end().borrow();
+        if last_log_id.is_some_and(|last| last.index() >= applied_end) {
+            let cursor =
+                self.store_page(request.data.clone(), request.page).await.map_err(stopped)?;
+            if cursor.is_some() {
+                return Ok(pb::InstallSnapshotResponse { vote: None, cursor });
+            }
         }
         let snapshot = Snapshot {
             meta: SnapshotMeta {
@@ -172,7 +198,10 @@ impl RaftGroup {
             snapshot: request.data,
         };
         let response = self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?;
-        Ok(pb::InstallSnapshotResponse { vote: Some(wire::vote_to_pb(&response.vote)) })
+        Ok(pb::InstallSnapshotResponse {
+            vote: Some(wire::vote_to_pb(&response.vote)),
+            cursor: None,
+        })
     }
 
     /// Whether the snapshot's sender is this replica's leader and the log already has its last

@@ -4,6 +4,7 @@
 //! entry means. `machine.rs` adapts it to openraft.
 
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use node_core::partition::Membership;
@@ -26,6 +27,14 @@ pub trait StateMachine: Send + Sync {
     fn apply_blank(&mut self, at: RaftPosition);
     fn apply_membership(&mut self, at: RaftPosition, membership: Bytes);
     fn apply_command(&mut self, at: RaftPosition, command: Bytes) -> io::Result<Applied>;
+    /// Whether applying `command` may block on the disk.
+    fn reads_store(&self, _command: &[u8]) -> bool {
+        false
+    }
+    /// Whether so many rows are in memory that they must be written before the next entry.
+    fn must_write_rows(&self) -> bool {
+        false
+    }
     /// Takes the rows changed since the last call. Nobody waits for their write, because the
     /// entries are on disk and a restart applies them again.
     fn take_rows(&mut self) -> Option<AppliedRows>;
@@ -40,6 +49,34 @@ pub trait StateMachine: Send + Sync {
     /// Replaces the state with another replica's snapshot. The returned rows must be durable before
     /// anything else is applied.
     fn install(&mut self, snapshot: Bytes) -> io::Result<WriteBatch>;
+    /// `None` if every snapshot fits into one message.
+    fn pages(&self) -> Option<Arc<dyn SnapshotPages>> {
+        None
+    }
+}
+
+/// The part of a snapshot that is sent in pages before it is installed. Both calls may block on the
+/// disk, and run while entries are applied.
+pub trait SnapshotPages: Send + Sync {
+    /// On the sender: reads the page at the receiver's cursor.
+    fn read(&self, snapshot: Bytes, cursor: Bytes, rows_max: usize) -> io::Result<Page>;
+    /// On a receiver that has not reached the snapshot: accepts `page` if it is the next one.
+    fn stage(&self, snapshot: Bytes, page: Option<Bytes>) -> io::Result<Staged>;
+}
+
+/// One page of a snapshot.
+pub struct Page {
+    pub data: Bytes,
+    /// How much of the snapshot the pages before it hold.
+    pub percent: u32,
+}
+
+/// The result of receiving a page.
+pub struct Staged {
+    /// Must be readable before the next page or the snapshot arrives.
+    pub rows: WriteBatch,
+    /// Names the next page; `None` if the snapshot can be installed.
+    pub cursor: Option<Bytes>,
 }
 
 /// The changes to the store that applying entries has produced.

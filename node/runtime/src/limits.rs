@@ -9,6 +9,7 @@
 mod access;
 mod admin;
 mod events;
+mod keys;
 mod reads;
 mod records;
 
@@ -18,6 +19,7 @@ use std::time::Duration;
 pub use self::access::*;
 pub use self::admin::*;
 pub use self::events::*;
+pub use self::keys::*;
 pub use self::reads::*;
 pub use self::records::*;
 
@@ -271,15 +273,6 @@ pub const QUORUM_POLL: Duration = Duration::from_millis(5);
 
 /// Index records of a partition that stay in memory after the store has them.
 pub const INDEX_RECORDS_RECENT_MAX: usize = 1_024;
-/// Records of a key looked up for one page of them; the page ends earlier where it is full.
-pub const KEY_RECORDS_MAX: u64 = 4_096;
-/// Batches that a read by key loads before it decodes them together.
-pub const KEY_RECORDS_AT_ONCE: usize = 64;
-/// Checkpoints whose key changes are read in one scan, after the log start has passed them.
-pub const CHECKPOINT_KEYS_SCANNED_MAX: usize = 4;
-/// Checkpoints that the log start of a topic with indexed keys may pass in one step. Merging their
-/// key changes blocks applying, for some milliseconds each.
-pub const KEYED_CHECKPOINTS_PASSED_MAX: usize = 16;
 /// Index records that one scan of the store reads.
 pub const INDEX_RECORDS_SCANNED_MAX: usize = 256;
 /// Entries applied before their effects are published and their rows queued.

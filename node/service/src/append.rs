@@ -18,7 +18,7 @@ use super::error::{ApiError, Detail};
 use super::names::TopicPartition;
 use super::unacknowledged::{Arrival, Turn};
 use super::validate::{Budget, Protocol, Rules, Validated};
-use super::{ApiResult, KeyVersion, RequestContext, deadline, route};
+use super::{ApiResult, KeyVersion, RequestContext, deadline, keys, route};
 use crate::access::{self, Meter, Operation};
 use node_replica::cluster_node::ClusterNode;
 pub use node_replica::partition::Appended;
@@ -62,6 +62,8 @@ pub struct PendingAppend {
     /// time.
     pub log_append_time: bool,
     tracked: Option<TrackedBatch>,
+    /// The batch, if its records expect versions: a conflict names the record's key.
+    conditional: Option<Bytes>,
     ticket: Ticket,
     size: Size,
     arrived: Instant,
@@ -165,13 +167,32 @@ impl AppendRequest {
         let log_append_time = rules.config.timestamps.log_append_time;
         // Every batch is validated, but only from this level on can its log entry say so.
         let validated = rules.level >= FeatureLevel::FORGOTTEN_PRODUCERS;
+        let has_disk_tables = rules.level >= FeatureLevel::KEYS_ON_DISK;
+        let was_indexed = rules.config.keys_indexed;
         let busy = |_| ApiError::overloaded("too many batches wait to be validated on this node");
         // The lock is held until the batch is queued, which is when its key hashes start to count
         // against the limit on append bytes in flight. So a request has at most one batch waiting
         // for the decoding threads, and at most one whose key hashes are not counted.
         let mut budget = timeout_at(deadline, self.budget.lock()).await.map_err(busy)?;
         let checked = timeout_at(deadline, budget.validate(batch, &header, rules).boxed()).await;
+        if !was_indexed
+            && matches!(&checked, Ok(Err(error)) if error.code == ErrorCode::KeysNotIndexed)
+        {
+            // The setting may have been acknowledged before this node has heard of it.
+            route::fresh_metadata(&target.cluster_node, deadline).boxed().await?;
+            if target.rules(self.protocol)?.config.keys_indexed {
+                return Err(ApiError::too_late("reading the topic's new settings"));
+            }
+        }
         let Validated { batch, keys, ids } = checked.map_err(busy)??;
+        let on_disk = has_disk_tables && (keys.is_some() || ids.is_some());
+        let mut conditional = None;
+        if let Some(keys) = keys.as_ref().filter(|keys| on_disk && keys.has_conditions()) {
+            conditional = (!keys.conditions.is_empty()).then(|| batch.clone());
+            // From the arrival, so that the batches of one request don't wait one after the other.
+            let until = deadline.min(arrived + limits::KEY_INDEX_WAIT);
+            target.partition.wait_for_key_index(until).boxed().await;
+        }
         let any_sequence = turn.is_some_and(|turn| target.takes_any_sequence(turn));
         let append = NewAppend {
             batch,
@@ -181,6 +202,7 @@ impl AppendRequest {
             deadline,
             any_sequence,
             validated,
+            on_disk,
             log_append_time,
         };
         let ticket = target.partition.enqueue(append).await;
@@ -191,6 +213,7 @@ impl AppendRequest {
             target,
             log_append_time,
             tracked,
+            conditional,
             size,
             arrived,
             _in_flight: in_flight,
@@ -261,6 +284,10 @@ impl PendingAppend {
         let target = self.target;
         let response = match self.ticket.answer().await {
             Ok(appended) => Ok(target.partition.complete_duplicate(appended).await),
+            Err(AppendError::RecordConflict { record, version }) => {
+                let key = keys::key_of(self.conditional.unwrap_or_default(), record).boxed().await;
+                Err(ApiError::record_conflict(&target.name.to_string(), record, key, version))
+            }
             Err(failure) => Err(target.map_error(failure)),
         };
         count(target.cluster_node.metrics(), &response, self.size, self.arrived);

@@ -1,4 +1,4 @@
-//! Extracts the key hashes of a batch, for topics with `keys=indexed`.
+//! Extracts the key hashes and expected versions of a batch, for topics with `keys=indexed`.
 //!
 //! The leader decodes the batch and stores the hashes next to it in the Raft entry. The state
 //! machine uses only the hashes, so no replica has to decompress a batch to apply it.
@@ -6,12 +6,19 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use node_core::features::FeatureLevel;
 use node_core::limits::EXPECTED_VERSIONS_MAX;
-use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
-use quipu_batch::Records;
+use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash, RecordCondition};
+use quipu_batch::{RecordView, Records};
+use quipu_proto::v1::ErrorCode;
 
 use super::error::ApiError;
 use super::validate::Rules;
+use node_replica::partition::decode;
+use node_runtime::limits;
+
+/// The header by which a record expects a version (docs/adr/0013-expected-versions-in-headers.md).
+const EXPECTED_VERSION: &str = "quipu-expected-version";
 
 /// A key and its version: the number of records it ever had in its partition, 0 if it had none.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,14 +28,70 @@ pub struct KeyVersion {
 }
 
 /// Returns the key hashes that are stored with the batch. `None` if the topic does not index keys.
-pub(super) fn of_batch(rules: &Rules, records: &Records) -> Result<Option<BatchKeys>, ApiError> {
-    if rules.config.keys_indexed {
-        return read_keys(records, &rules.expect_versions).map(Some);
+pub(super) fn of_batch(
+    rules: &Rules,
+    records: &Records,
+    has_conditions: bool,
+) -> Result<Option<BatchKeys>, ApiError> {
+    if !rules.config.keys_indexed {
+        if has_conditions || !rules.expect_versions.is_empty() {
+            return Err(ApiError::keys_not_indexed(rules.name.topic.as_str()));
+        }
+        return Ok(None);
     }
-    match rules.expect_versions[..] {
-        [] => Ok(None),
-        [..] => Err(ApiError::keys_not_indexed(rules.name.topic.as_str())),
+    let mut keys = read_keys(records, &rules.expect_versions)?;
+    if has_conditions {
+        if rules.level < FeatureLevel::KEYS_ON_DISK {
+            // Kafka's producers would get NOT_SUPPORTED as an unsupported codec.
+            let reason = ApiError::level_too_low(FeatureLevel::KEYS_ON_DISK).message;
+            return Err(ApiError::new(
+                ErrorCode::KeysNotIndexed,
+                format!("{EXPECTED_VERSION}: {reason}"),
+            ));
+        }
+        keys.conditions = read_conditions(records)?;
     }
+    Ok(Some(keys))
+}
+
+/// The values of a record's headers that expect a version.
+pub(super) fn expected_versions<'a>(record: &RecordView<'a>) -> impl Iterator<Item = &'a [u8]> {
+    let is_condition = |name: &[u8]| name.eq_ignore_ascii_case(EXPECTED_VERSION.as_bytes());
+    let headers = record.headers.clone().filter(move |(name, _)| is_condition(name));
+    headers.map(|(_, value)| value.unwrap_or_default())
+}
+
+/// The key of one record of a validated batch, as far as it fits into an error.
+pub(super) async fn key_of(batch: Bytes, record: u32) -> Bytes {
+    let copy = move |records: Records| {
+        let key = records.views().nth(record.try_into().ok()?)?.ok()?.key?;
+        Some(Bytes::copy_from_slice(&key[..key.len().min(limits::ERROR_MESSAGE_BYTES_MAX)]))
+    };
+    decode::with_records(batch, copy).await.ok().flatten().unwrap_or_default()
+}
+
+fn read_conditions(records: &Records) -> Result<Vec<RecordCondition>, ApiError> {
+    let mut conditions = Vec::new();
+    for (record, view) in (0..).zip(records.views().flatten()) {
+        let invalid = |problem: &str| {
+            ApiError::invalid(format!(
+                "record {record} has the header {EXPECTED_VERSION} {problem}"
+            ))
+        };
+        let mut values = expected_versions(&view);
+        let Some(value) = values.next() else { continue };
+        if values.next().is_some() {
+            return Err(invalid("more than once"));
+        }
+        if view.key.is_none() {
+            return Err(invalid("but no key"));
+        }
+        let version = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
+        let version =
+            version.ok_or_else(|| invalid("without a decimal number as text, such as 0"))?;
+        conditions.push(RecordCondition { record, version });
+    }
+    Ok(conditions)
 }
 
 fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, ApiError> {
@@ -56,13 +119,13 @@ fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, Ap
             )))
         }
     });
-    Ok(BatchKeys { expected: expected.collect::<Result<_, _>>()?, records })
+    let expected = expected.collect::<Result<_, _>>()?;
+    Ok(BatchKeys { expected, records, conditions: Vec::new() })
 }
 
 #[cfg(test)]
 mod tests {
     use quipu_batch::{BatchBuilder, Compression, Record};
-    use quipu_proto::v1::ErrorCode;
 
     use super::*;
 

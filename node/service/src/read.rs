@@ -5,25 +5,28 @@
 //! the response is written.
 
 pub mod events;
+mod keys;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
 use node_core::ids::TopicId;
 use tokio::time::Instant;
 
+pub use self::keys::{
+    Backward, KeyList, KeyListCursor, KeyRead, ListKeys, ReadKey, RecordRef, list_keys, read_key,
+};
 use super::error::ApiError;
 use super::names::TopicPartition;
 use super::{ApiResult, RequestContext, route};
 use crate::access::{self, Meter, Operation};
 use node_replica::cluster_node::ClusterNode;
 pub use node_replica::partition::{
-    FetchQuery, Fetched, KeyRead, Level, OffsetPosition, OffsetsFound, ReadMemory, Reservation,
+    FetchQuery, Fetched, Level, OffsetPosition, OffsetsFound, ReadMemory, Reservation,
 };
-use node_replica::partition::{KeyQuery, OffsetQuery, Partition, ReadError};
+use node_replica::partition::{OffsetQuery, Partition, ReadError};
 use node_runtime::limits;
 use node_runtime::metrics;
 
@@ -48,18 +51,6 @@ pub struct Fetch {
 pub struct FindOffset {
     pub partition: TopicPartition,
     pub position: OffsetPosition,
-    pub level: Level,
-}
-
-/// A request for the records of one key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ReadKey {
-    pub partition: TopicPartition,
-    pub key: Bytes,
-    /// Only records with a later version are returned.
-    pub after_version: u64,
-    /// Capped at [`limits::FETCH_BYTES_MAX`]. The first record is returned whatever its size.
-    pub bytes_max: usize,
     pub level: Level,
 }
 
@@ -111,31 +102,6 @@ pub async fn find_offset(
         let mut memory = ctx.read_memory.reservation(wait_max);
         let found = source.partition.find_offset(query, &mut memory).boxed().await;
         found.map_err(|failure| source.map_error(&failure))
-    };
-    counted(ctx, ctx.unless_stopped(found).await)
-}
-
-/// Reads the records of one key.
-pub async fn read_key(
-    ctx: &RequestContext,
-    request: ApiResult<ReadKey>,
-    memory: &mut Reservation,
-) -> Result<KeyRead, ApiError> {
-    let found = async {
-        ctx.cluster_node()?;
-        let ReadKey { partition, key, after_version, bytes_max, level } = request?;
-        ctx.throttle(Meter::BytesOut, 0).await?;
-        let deadline = Instant::now() + limits::CALL_WITHIN;
-        let bytes_max = ctx.cap_response_bytes(bytes_max).min(limits::FETCH_BYTES_MAX);
-        let query = KeyQuery { key, after_version, bytes_max, level, deadline };
-        let source = Source::open(ctx, partition, deadline).await?;
-        if !source.partition.config().keys_indexed {
-            return Err(ApiError::keys_not_indexed(source.name.topic.as_str()));
-        }
-        let found = source.partition.read_key(query, memory).boxed().await;
-        let found = found.map_err(|failure| source.map_error(&failure))?;
-        source.authorize_and_count(ctx, level, found.record_set.len())?;
-        Ok(found)
     };
     counted(ctx, ctx.unless_stopped(found).await)
 }

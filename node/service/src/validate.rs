@@ -65,6 +65,8 @@ struct Findings {
     bad_timestamps: Vec<u32>,
     /// The index of the first record whose key belongs to another partition, and that partition.
     misplaced: Option<(u32, u32)>,
+    /// Whether a record expects a version in its headers.
+    has_conditions: bool,
 }
 
 impl Default for Budget {
@@ -131,9 +133,13 @@ impl Rules {
             return Err(ApiError::invalid(message).with(Detail::InvalidRecords(found.keyless)));
         }
         if let Some((index, home)) = found.misplaced {
-            self.on_misplaced(index, home)?;
+            // Kafka's INVALID_RECORD would look like a conflict, which writers retry without end.
+            let unlike_conflict = |error: ApiError| {
+                if found.has_conditions { error.with(Detail::None) } else { error }
+            };
+            self.on_misplaced(index, home).map_err(unlike_conflict)?;
         }
-        let keys = keys::of_batch(self, records)?;
+        let keys = keys::of_batch(self, records, found.has_conditions)?;
         let ids = ids::of_batch(self, records)?;
         let batch = match found.timestamp_max {
             Some(max) if max != records.header().max_timestamp_ms => {
@@ -173,6 +179,7 @@ impl Rules {
                 }
                 _ => {}
             }
+            found.has_conditions |= keys::expected_versions(&record).next().is_some();
             index += 1;
         })?;
         Ok(found)

@@ -5,6 +5,7 @@
 //! Space::State   kind u8 | group u32                        one value per group
 //!                kind u8 | group u32 | number u64           many values per group, in order
 //!                kind u8 | group u32 | hash 16 bytes        many values per group, in no order
+//!                kind u8 | group u32 | number | hash       several such tables per group
 //!                kind u8                                    one value per node
 //! ```
 //!
@@ -16,12 +17,16 @@
 //! Keys are stored, so the number of a kind is never changed or reused.
 //! `docs/formats/storage-keys.md` documents the same layout.
 
+mod kind;
+
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use node_core::ids::{GroupId, ProducerId};
 use node_core::partition::KeyHash;
 
+pub use self::kind::KeyKind;
+use self::kind::Shape;
 use super::{Space, WriteBatch};
 
 const KIND_BYTES: usize = 1;
@@ -32,139 +37,6 @@ const HASH_BYTES: usize = 16;
 /// The first key byte of the segment log's internal rows. Nothing above the engine reads them;
 /// `segments/rows.rs` defines the rest of their keys.
 pub const SEGMENT_ROWS: u8 = 130;
-
-/// The kind of value under a key of [`Space::State`]. The numbers are stored.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[repr(u8)]
-pub enum KeyKind {
-    /// Per group: term and candidate this replica voted for. Synced before the vote is sent.
-    Vote = 1,
-    /// Per group: position of the last entry that openraft purged. Bytes may stay for longer.
-    LastPurged = 2,
-    /// Per log group: the state machine's offsets, chain hash and last applied entry.
-    Head = 3,
-    /// Per log group and producer id: the producer's recent batches, for deduplication.
-    Producer = 4,
-    /// Per log group and Raft index: the checkpoint taken at that entry.
-    Checkpoint = 5,
-    /// Per log group and base offset: the entry that holds those records, and its timestamps.
-    Index = 6,
-    /// Per table group: its full snapshot.
-    Snapshot = 7,
-    /// Per table group: position of the last entry known to be committed.
-    Committed = 8,
-    /// Per local replica: its manifest record, by which the node finds it at startup.
-    Replica = 9,
-    /// Per log group: a summary of its checkpoints, readable without opening them.
-    CheckpointList = 10,
-    /// Per log group and hash of a record's key: the key's version, and where its newest record is.
-    RecordKey = 11,
-    /// Per log group and checkpoint index: record keys changed since the previous checkpoint.
-    CheckpointKeys = 12,
-    /// Per log group: the state of the record keys at the log start.
-    StartKeys = 13,
-    /// Per group: the term of its newest entries, and the vote when that was written.
-    NewestTerm = 14,
-    /// Per log group and base offset: the event ids of one batch, if ids must be unique.
-    EventIds = 15,
-    /// Per log group: the list of runs in its event index.
-    EventCatalog = 16,
-    /// Per log group, run and greatest posting (the two fill the hash): a page of the event index.
-    EventPage = 17,
-    /// Per log group: the greatest timestamps that searches have found.
-    TimeRanges = 18,
-    /// Once per node: its uuid, its label, its cluster.
-    NodeIdentity = 128,
-    /// Once per node: the format of this store.
-    StoreFormat = 129,
-}
-
-/// The fields that follow the kind byte in a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Shape {
-    Node,
-    Group,
-    GroupAndNumber,
-    GroupAndHash,
-}
-
-impl KeyKind {
-    /// All kinds, in the order of their keys.
-    pub const ALL: [Self; 20] = [
-        Self::Vote,
-        Self::LastPurged,
-        Self::Head,
-        Self::Producer,
-        Self::Checkpoint,
-        Self::Index,
-        Self::Snapshot,
-        Self::Committed,
-        Self::Replica,
-        Self::CheckpointList,
-        Self::RecordKey,
-        Self::CheckpointKeys,
-        Self::StartKeys,
-        Self::NewestTerm,
-        Self::EventIds,
-        Self::EventCatalog,
-        Self::EventPage,
-        Self::TimeRanges,
-        Self::NodeIdentity,
-        Self::StoreFormat,
-    ];
-
-    const fn number(self) -> u8 {
-        match self {
-            Self::Vote => 1,
-            Self::LastPurged => 2,
-            Self::Head => 3,
-            Self::Producer => 4,
-            Self::Checkpoint => 5,
-            Self::Index => 6,
-            Self::Snapshot => 7,
-            Self::Committed => 8,
-            Self::Replica => 9,
-            Self::CheckpointList => 10,
-            Self::RecordKey => 11,
-            Self::CheckpointKeys => 12,
-            Self::StartKeys => 13,
-            Self::NewestTerm => 14,
-            Self::EventIds => 15,
-            Self::EventCatalog => 16,
-            Self::EventPage => 17,
-            Self::TimeRanges => 18,
-            Self::NodeIdentity => 128,
-            Self::StoreFormat => 129,
-        }
-    }
-
-    fn of_number(number: u8) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.number() == number)
-    }
-
-    const fn shape(self) -> Shape {
-        match self {
-            Self::Vote
-            | Self::LastPurged
-            | Self::Head
-            | Self::Snapshot
-            | Self::Committed
-            | Self::Replica
-            | Self::CheckpointList
-            | Self::StartKeys
-            | Self::NewestTerm
-            | Self::EventCatalog
-            | Self::TimeRanges => Shape::Group,
-            Self::Producer
-            | Self::Checkpoint
-            | Self::Index
-            | Self::CheckpointKeys
-            | Self::EventIds => Shape::GroupAndNumber,
-            Self::RecordKey | Self::EventPage => Shape::GroupAndHash,
-            Self::NodeIdentity | Self::StoreFormat => Shape::Node,
-        }
-    }
-}
 
 /// Keys from `start`, inclusive, to `end`, exclusive.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -307,6 +179,54 @@ pub fn record_keys(group: GroupId) -> KeyRange {
     all_of(KeyKind::RecordKey, group)
 }
 
+/// Key of [`KeyKind::KeyGeneration`].
+pub fn key_generation(group: GroupId) -> Bytes {
+    of_group(KeyKind::KeyGeneration, group)
+}
+
+/// Key of a record key's head: [`KeyKind::InstalledKey`], or [`KeyKind::RecordKey`] in a replica
+/// without a generation.
+pub fn key_head(group: GroupId, generation: Option<u64>, hash: [u8; HASH_BYTES]) -> Bytes {
+    match generation {
+        None => of_hash(KeyKind::RecordKey, group, hash),
+        Some(generation) => of_number_and_hash(KeyKind::InstalledKey, group, generation, hash),
+    }
+}
+
+/// The heads of one generation, from the hash `first` on.
+pub fn key_heads_from(group: GroupId, generation: Option<u64>, first: u128) -> KeyRange {
+    let last = key_head(group, generation, [u8::MAX; HASH_BYTES]);
+    KeyRange::of_keys(key_head(group, generation, first.to_be_bytes()), &last)
+}
+
+/// Key of [`KeyKind::KeyUndo`].
+pub fn key_undo(group: GroupId, index: u64) -> Bytes {
+    of_number(KeyKind::KeyUndo, group, index)
+}
+
+/// Key of [`KeyKind::EventId`].
+pub fn event_id(group: GroupId, generation: u64, id: KeyHash) -> Bytes {
+    of_number_and_hash(KeyKind::EventId, group, generation, id.to_bytes())
+}
+
+/// Key of [`KeyKind::BackPointers`].
+pub fn back_pointers(group: GroupId, offset_last: u64) -> Bytes {
+    of_number(KeyKind::BackPointers, group, offset_last)
+}
+
+/// Key of [`KeyKind::PageCursor`].
+pub fn page_cursor(group: GroupId, index: u64) -> Bytes {
+    of_number(KeyKind::PageCursor, group, index)
+}
+
+/// The rows of a kind in which a number follows the group, with one of these numbers.
+pub fn numbered(kind: KeyKind, group: GroupId, numbers: Range<u64>) -> KeyRange {
+    KeyRange {
+        start: of_number(kind, group, numbers.start),
+        end: of_number(kind, group, numbers.end),
+    }
+}
+
 /// Key of [`KeyKind::CheckpointKeys`].
 pub fn checkpoint_keys(group: GroupId, index: u64) -> Bytes {
     of_number(KeyKind::CheckpointKeys, group, index)
@@ -334,7 +254,7 @@ pub fn event_ids(group: GroupId, base_offset: u64) -> Bytes {
 
 /// The rows of event ids that begin at these offsets.
 pub fn event_ids_within(group: GroupId, offsets: Range<u64>) -> KeyRange {
-    KeyRange { start: event_ids(group, offsets.start), end: event_ids(group, offsets.end) }
+    numbered(KeyKind::EventIds, group, offsets)
 }
 
 /// Key of [`KeyKind::EventCatalog`].
@@ -422,6 +342,13 @@ pub fn parse_state(key: &[u8]) -> Option<StateKey> {
             let is_hash = hash.len() == HASH_BYTES;
             is_hash.then_some(StateKey { kind, group: Some(group(group_bytes)?), number: None })
         }
+        Shape::GroupNumberAndHash => {
+            let (group_bytes, rest) = rest.split_at_checked(GROUP_BYTES)?;
+            let (number, hash) = rest.split_first_chunk()?;
+            let number = Some(u64::from_be_bytes(*number));
+            let is_hash = hash.len() == HASH_BYTES;
+            is_hash.then_some(StateKey { kind, group: Some(group(group_bytes)?), number })
+        }
         Shape::GroupAndNumber => {
             let (group_bytes, number) = rest.split_at_checked(GROUP_BYTES)?;
             let number = u64::from_be_bytes(number.try_into().ok()?);
@@ -477,12 +404,20 @@ fn of_hash(kind: KeyKind, group: GroupId, hash: [u8; HASH_BYTES]) -> Bytes {
     key.freeze()
 }
 
+fn of_number_and_hash(kind: KeyKind, group: GroupId, number: u64, hash: [u8; HASH_BYTES]) -> Bytes {
+    [&[kind.number()][..], &group.0.to_be_bytes(), &number.to_be_bytes(), &hash].concat().into()
+}
+
 /// All keys of `kind` and `group`, whatever their shape.
 fn all_of(kind: KeyKind, group: GroupId) -> KeyRange {
     match kind.shape() {
         Shape::Node => KeyRange::of_keys(of_node(kind), &of_node(kind)),
         Shape::Group => KeyRange::of_keys(of_group(kind, group), &of_group(kind, group)),
         Shape::GroupAndNumber => numbers(kind, group, 0, u64::MAX),
+        Shape::GroupNumberAndHash => {
+            let last = of_number_and_hash(kind, group, u64::MAX, [u8::MAX; HASH_BYTES]);
+            KeyRange::of_keys(of_number(kind, group, 0), &last)
+        }
         Shape::GroupAndHash => {
             let last = of_hash(kind, group, [u8::MAX; HASH_BYTES]);
             KeyRange::of_keys(of_hash(kind, group, [0; HASH_BYTES]), &last)
@@ -508,6 +443,7 @@ mod tests {
             Shape::Node => of_node(kind),
             Shape::Group => of_group(kind, group),
             Shape::GroupAndNumber => of_number(kind, group, number),
+            Shape::GroupNumberAndHash => of_number_and_hash(kind, group, number, [u8::MAX; 16]),
             Shape::GroupAndHash => of_hash(kind, group, u128::from(number).to_be_bytes()),
         }
     }

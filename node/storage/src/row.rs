@@ -30,11 +30,15 @@ pub fn list(engine: &dyn Engine, range: &KeyRange) -> Result<Vec<Bytes>, Storage
 
 /// Verifies a value that was read from `key`, and returns its body.
 pub fn open(key: &[u8], value: Bytes) -> Result<Bytes, StorageError> {
-    let damaged = |what: String| StorageError::Damaged { what, advice: ADVICE_STORE };
-    let opened = sealed::open(key, value).map_err(|error| damaged(error.to_string()))?;
+    let opened = sealed::open(key, value).map_err(damaged)?;
     if opened.version == ROW_VERSION {
         Ok(opened.body)
     } else {
         Err(damaged(format!("a row of version {}, known is {ROW_VERSION}", opened.version)))
     }
+}
+
+/// The error for a row with a correct checksum whose body can't be right.
+pub fn damaged(what: impl ToString) -> StorageError {
+    StorageError::Damaged { what: what.to_string(), advice: ADVICE_STORE }
 }

@@ -33,6 +33,22 @@ pub(crate) enum BenchCommand {
     Operate(OperateBenchArgs),
     /// Filter, get and trace events, load states; percentiles are of `get`
     Events(EventsBenchArgs),
+    /// Expect versions among very many keys; restart a node and add a replica with them
+    Keys(KeysBenchArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct KeysBenchArgs {
+    /// Keys in the partition
+    #[arg(long, value_name = "N", default_value_t = 1_000_000,
+        value_parser = clap::value_parser!(u64).range(10_000..=10_000_000_000))]
+    pub(crate) keys: u64,
+    /// How long the appends to each of the two topics are measured
+    #[arg(long, value_name = "S", default_value_t = 15,
+        value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    pub(crate) seconds: u64,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]

@@ -4,6 +4,7 @@
 //! - `read`: fetches records and offsets from leaders.
 //! - `consume`: a consumer without a group.
 //! - `members`: members of classic groups.
+//! - `versions`: a producer that expects versions, in the topic of `aggregates`.
 //!
 //! They write to the same history, so all checkers apply. The history reflects Kafka's weaker
 //! guarantees: commits may lower an offset and are therefore versioned, and a leader's read may
@@ -13,6 +14,7 @@ pub mod consume;
 pub mod members;
 pub mod produce;
 pub mod read;
+pub mod versions;
 
 use std::time::Duration;
 

@@ -487,7 +487,7 @@ mod tests {
                     let node = replica.node;
                     let voter = replica.voter;
                     let matched = Some(9_000);
-                    (replica.id, ReplicaProgress { node, voter, matched })
+                    (replica.id, ReplicaProgress { node, voter, matched, snapshot_percent: None })
                 });
                 let lead = LeaderReport { term: 1, last_index: 9_000, members: members.collect() };
                 let leads = (replica.id == first.id).then_some(lead);

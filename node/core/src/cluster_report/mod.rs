@@ -97,6 +97,8 @@ pub struct ReplicaProgress {
     pub voter: bool,
     /// The Raft match index: the last entry that the member is known to have.
     pub matched: Option<u64>,
+    /// How much of a snapshot the member has, while it receives one in pages.
+    pub snapshot_percent: Option<u32>,
 }
 
 impl ClusterReport {

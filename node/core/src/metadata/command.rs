@@ -184,6 +184,11 @@ impl MetadataCommand {
             MetadataCommand::SetMoreAddresses { .. } => FeatureLevel::LISTENERS,
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
             MetadataCommand::ChangeAccess(_) => FeatureLevel::ACCESS,
+            MetadataCommand::ConfigureTopic(configure)
+                if configure.config.keys_indexed && !configure.expected.keys_indexed =>
+            {
+                FeatureLevel::KEYS_ON_DISK
+            }
             MetadataCommand::CreateAssignedTopic(..)
             | MetadataCommand::AddAssignedPartitions(..)
             | MetadataCommand::ConfigureTopic(_)

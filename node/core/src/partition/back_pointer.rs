@@ -4,8 +4,15 @@
 //! newest record, which the key's head names. It follows skip points while the wanted version is
 //! far away, then single records.
 
+use std::ops::Range;
+
+use bytes::Bytes;
+
 use super::keys::{PreviousOffsets, offset_or_none};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::limits::{OFFSET_MAX, POINTER_ROW_RECORDS};
+
+const ROW_VERSION: u8 = 1;
 
 /// The back pointers of one entry's records; empty if the topic does not index its keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -16,6 +23,13 @@ pub struct BackPointer {
     /// For each skip point: its index among the entry's records, and the offset of the previous
     /// skip point plus one, or 0.
     skip_points: Vec<(u32, u64)>,
+}
+
+/// The back pointers of consecutive records whose keys were indexed after they were appended.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PointerRow {
+    pub(super) base_offset: u64,
+    pub(super) pointers: BackPointer,
 }
 
 impl BackPointer {
@@ -90,5 +104,52 @@ impl BackPointer {
             return Err(reader.invalid("milestones are not in order"));
         }
         Ok(pointers)
+    }
+}
+
+impl PointerRow {
+    #[must_use]
+    pub fn offsets(&self) -> Range<u64> {
+        let count = u64::try_from(self.pointers.previous.len()).expect("a usize fits 64 bits");
+        self.base_offset..self.base_offset + count
+    }
+
+    /// The offset of the record before the one at `offset` that has the same key.
+    #[must_use]
+    pub fn previous_of_key(&self, offset: u64) -> Option<u64> {
+        self.pointers.record_before(self.index_of(offset)?)
+    }
+
+    /// The offset of the same key's skip point before the one at `offset`.
+    #[must_use]
+    pub fn previous_skip_point(&self, offset: u64) -> Option<u64> {
+        self.pointers.skip_point_before(self.index_of(offset)?)
+    }
+
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut writer = Writer::with_capacity(13 + self.pointers.encoded_bytes());
+        writer.u8(ROW_VERSION);
+        writer.u64(self.base_offset);
+        writer.count(self.pointers.previous.len());
+        self.pointers.write(&mut writer);
+        writer.finish()
+    }
+
+    /// Reads what [`PointerRow::encode`] wrote.
+    pub fn decode(bytes: Bytes) -> Result<PointerRow, DecodeError> {
+        let mut reader = Reader::new("row of back pointers", bytes);
+        reader.version(ROW_VERSION)?;
+        let base_offset = reader.u64()?;
+        if base_offset > OFFSET_MAX {
+            return Err(reader.invalid("an offset is out of range"));
+        }
+        let count = reader.count(POINTER_ROW_RECORDS, 8)?;
+        let pointers = BackPointer::read(&mut reader, base_offset, count)?;
+        reader.finish().map(|()| PointerRow { base_offset, pointers })
+    }
+
+    fn index_of(&self, offset: u64) -> Option<usize> {
+        usize::try_from(offset.checked_sub(self.base_offset)?).ok()
     }
 }

@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use super::batch_facts::{BatchFacts, batch_facts};
 use super::ids::{IdRow, IdWindow, Repeats};
 use super::producers::Verdict;
-use super::{AppendBatch, BackPointer, BatchOutcome, KeyHash, PartitionState, to_u32};
+use super::{
+    AppendBatch, BackPointer, BatchKeys, BatchOutcome, IdGenerations, KeyHash, KeyTable, Loaded,
+    PartitionState, to_u32,
+};
 use crate::ids::ProducerId;
 use crate::time::EntryTime;
 use crate::zoo::{self, Bug};
@@ -14,7 +17,10 @@ use crate::zoo::{self, Bug};
 #[derive(Default)]
 pub(super) struct EntryChanges {
     pub(super) producers: BTreeSet<ProducerId>,
-    pub(super) keys: BTreeSet<KeyHash>,
+    /// The rows that were read for the entry, with the changes of its batches so far.
+    pub(super) loaded: Loaded,
+    pub(super) keys: KeyTable,
+    pub(super) keys_replaced: KeyTable,
     pub(super) back_pointer: BackPointer,
     pub(super) id_rows: Vec<IdRow>,
 }
@@ -31,10 +37,10 @@ impl PartitionState {
         };
         #[cfg(quipu_zoo)]
         let facts = self.overlooking_recent_retries(facts);
-        let Some(repeats) = self.repeats_of(batch, facts, time) else {
+        let Some(repeats) = self.repeats_of(batch, facts, time, &changes.loaded) else {
             return BatchOutcome::Malformed;
         };
-        if let Some(outcome) = self.rejection(batch, facts, &repeats) {
+        if let Some(outcome) = self.rejection(batch, facts, &repeats, &changes.loaded) {
             return outcome;
         }
         let base_offset = self.next_offset;
@@ -47,9 +53,16 @@ impl PartitionState {
             changes.producers.insert(identity.producer);
         }
         if !repeats.are_all() {
-            self.count_keys(batch, &repeats, changes);
-            if let (Some(window), Some(ids)) = (&mut self.ids, &batch.ids) {
-                changes.id_rows.push(window.record(ids, &repeats, time));
+            if let Some(keys) = batch.keys.as_ref().filter(|_| !self.is_key_index_behind()) {
+                self.count_keys(base_offset, repeats.new_of(&keys.records), changes);
+            }
+            if let Some(ids) = &batch.ids {
+                let row = IdRow::of_new(ids, &repeats, base_offset, time);
+                match &mut self.ids {
+                    Some(window) => window.record(row.clone(), ids.window_ms),
+                    None => changes.loaded.ids.extend(row.seen()),
+                }
+                changes.id_rows.push(row);
             }
             self.next_offset += u64::from(facts.record_count - to_u32(repeats.indexes.len()));
             self.chain_hash = self.chain_hash.after(base_offset, &batch.bytes);
@@ -69,15 +82,32 @@ impl PartitionState {
         batch: &AppendBatch,
         facts: BatchFacts,
         time: EntryTime,
+        loaded: &Loaded,
     ) -> Option<Repeats> {
-        let Some(ids) = &batch.ids else { return self.ids.is_none().then(Repeats::default) };
+        let Some(ids) = &batch.ids else { return (!self.has_unique_ids()).then(Repeats::default) };
         if u32::try_from(ids.records.len()) != Ok(facts.record_count) {
             return None;
+        }
+        let end = self.next_offset;
+        if let Some(disk) = &mut self.disk {
+            let generations = disk.ids.get_or_insert(IdGenerations::starting_at(end, time));
+            generations.forget(time, ids.window_ms, end);
+            let seen = |id| loaded.ids.get(&id).filter(|seen| generations.remembers(**seen));
+            return Some(Repeats::find(ids, end, |id| seen(id).map(|seen| seen.offset)));
         }
         let window = self.ids.get_or_insert_with(|| IdWindow::starting_at(self.next_offset));
         assert_eq!(window.end(), self.next_offset, "the ids were not restored");
         window.forget(time, ids.window_ms);
-        Some(window.look_up(ids))
+        Some(Repeats::find(ids, end, |id| window.offset_of(id)))
+    }
+
+    pub(super) fn has_unique_ids(&self) -> bool {
+        self.ids.is_some() || self.disk.is_some_and(|disk| disk.ids.is_some())
+    }
+
+    /// Whether earlier records are not counted yet, so that no key's version is known.
+    fn is_key_index_behind(&self) -> bool {
+        self.disk.is_some_and(|disk| disk.keys_end < self.next_offset)
     }
 
     /// The outcome of a batch that must not be appended; `None` if the batch is accepted.
@@ -86,6 +116,7 @@ impl PartitionState {
         batch: &AppendBatch,
         facts: BatchFacts,
         repeats: &Repeats,
+        loaded: &Loaded,
     ) -> Option<BatchOutcome> {
         let end_offset = self.next_offset;
         // BEFORE the conditions: a retry of a successful conditional append must succeed too.
@@ -109,16 +140,46 @@ impl PartitionState {
             {
                 BatchOutcome::Conflict { end_offset }
             }
-            Verdict::New => self.keys.rejection(batch.keys.as_ref()?, facts.record_count)?,
+            Verdict::New => self.key_rejection(batch.keys.as_ref()?, facts, repeats, loaded)?,
         })
     }
 
-    /// Updates the key versions for an accepted batch. Call it BEFORE `next_offset` advances.
-    fn count_keys(&mut self, batch: &AppendBatch, repeats: &Repeats, changes: &mut EntryChanges) {
-        let Some(keys) = &batch.keys else { return };
-        for (offset, key) in (self.next_offset..).zip(repeats.new_of(&keys.records)) {
-            changes.keys.extend(*key);
-            changes.back_pointer.push(key.map(|key| self.keys.count(key, offset)));
+    fn key_rejection(
+        &self,
+        keys: &BatchKeys,
+        facts: BatchFacts,
+        repeats: &Repeats,
+        loaded: &Loaded,
+    ) -> Option<BatchOutcome> {
+        if self.is_key_index_behind() && keys.has_conditions() {
+            let offsets = self.keys_end()..self.next_offset;
+            return Some(BatchOutcome::KeyIndexBehind { offsets });
+        }
+        let table = if self.disk.is_some() { &loaded.keys } else { &self.keys };
+        let is_full = || self.disk.is_none() && table.overflows_with(keys);
+        (table.rejection(keys, facts.record_count))
+            .or_else(|| table.record_conflict(keys, repeats))
+            .or_else(|| is_full().then_some(BatchOutcome::TooManyKeys))
+    }
+
+    /// Updates the versions for the keys of consecutive records.
+    pub(super) fn count_keys<'a>(
+        &mut self,
+        base_offset: u64,
+        keys: impl Iterator<Item = &'a Option<KeyHash>>,
+        changes: &mut EntryChanges,
+    ) {
+        let table = if self.disk.is_some() { &mut changes.loaded.keys } else { &mut self.keys };
+        for (offset, key) in (base_offset..).zip(keys) {
+            if let Some(disk) = &mut self.disk {
+                let before = key.and_then(|key| table.get(key));
+                disk.keys_end = offset + 1;
+                disk.key_count += u64::from(key.is_some() && before.is_none());
+                let replaced = before.filter(|head| head.offset_last < disk.checkpoint_keys_end);
+                changes.keys_replaced.extend(key.zip(replaced));
+            }
+            changes.back_pointer.push(key.map(|key| table.count(key, offset)));
+            changes.keys.extend(key.and_then(|key| Some((key, table.get(key)?))));
         }
     }
 }

@@ -12,14 +12,18 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::ids::BatchIds;
-use super::keys::{BatchKeys, ExpectedVersion, KeyHash};
+use super::keys::{BatchKeys, ExpectedVersion, KeyHash, RecordCondition};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, EXPECTED_VERSIONS_MAX, KEYED_RECORDS_MAX};
+use crate::limits::{
+    ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, EXPECTED_VERSIONS_MAX, KEYED_RECORDS_MAX, OFFSET_MAX,
+};
 use crate::time::EntryTime;
 
 const VERSION: u8 = 1;
 /// An append in which a batch has [`FLAG_ANY_SEQUENCE`] or [`FLAG_VALIDATED`].
 const VERSION_FLAGS: u8 = 2;
+/// An append in which a batch has [`FLAG_ON_DISK`].
+const VERSION_ON_DISK: u8 = 3;
 const KIND_APPEND: u8 = 1;
 const KIND_ADVANCE_START: u8 = 2;
 /// An append to a topic that indexes its keys.
@@ -28,15 +32,18 @@ const KIND_TRIM: u8 = 4;
 /// An append to a topic with unique event ids; the second kind also has indexed keys.
 const KIND_APPEND_UNIQUE: u8 = 5;
 const KIND_APPEND_UNIQUE_KEYED: u8 = 6;
+const KIND_INDEX_KEYS: u8 = 7;
 
 const FLAG_CONDITIONAL: u8 = 1;
 const FLAG_ANY_SEQUENCE: u8 = 2;
 const FLAG_VALIDATED: u8 = 4;
+const FLAG_ON_DISK: u8 = 8;
 
 /// Version, kind, time and count of batches.
 const APPEND_HEADER_BYTES: usize = 1 + 1 + 8 + 4;
 /// Flags, expected end offset and length of one batch.
 const APPEND_ROW_BYTES: usize = 1 + 8 + 4;
+const CONDITION_BYTES: usize = 4 + 8;
 
 /// A command of a partition's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -48,6 +55,8 @@ pub enum LogCommand {
     /// Deletes the oldest records at a client's request. Known since
     /// [`FeatureLevel::TOPICS_GROW`](crate::features::FeatureLevel::TOPICS_GROW).
     Trim(Trim),
+    /// Builds the key index of a topic that had records before it had `keys=indexed`.
+    IndexKeys(IndexKeys),
 }
 
 /// The batches of one entry. Each is accepted or rejected on its own.
@@ -77,6 +86,9 @@ pub struct AppendBatch {
     /// The leader has validated the records, so the header's maximum timestamp is correct. Apply
     /// ignores this flag. Known since the same level as `any_sequence`.
     pub validated: bool,
+    /// From this entry on, the partition keeps its keys and ids on disk. Known since
+    /// [`KEYS_ON_DISK`](crate::features::FeatureLevel::KEYS_ON_DISK).
+    pub on_disk: bool,
 }
 
 /// Moves the log start to a checkpoint.
@@ -99,6 +111,20 @@ pub struct Trim {
     pub before: u64,
 }
 
+/// The keys of the next records that the key index lacks. Known since
+/// [`KEYS_ON_DISK`](crate::features::FeatureLevel::KEYS_ON_DISK).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IndexKeys {
+    /// The leader's clock when it proposed the command.
+    pub time: EntryTime,
+    /// The command is ignored unless the index ends here.
+    pub keys_end: u64,
+    /// The offset of the first record: `keys_end`, or the log start if that is later.
+    pub base_offset: u64,
+    /// The key of each record; at most [`KEYED_RECORDS_MAX`].
+    pub keys: Vec<Option<KeyHash>>,
+}
+
 impl LogCommand {
     /// The payload of the Raft entry. Batches are copied once.
     ///
@@ -110,6 +136,7 @@ impl LogCommand {
             LogCommand::Append(append) => append.encode(),
             LogCommand::AdvanceStart(advance) => advance.encode(),
             LogCommand::Trim(trim) => trim.encode(),
+            LogCommand::IndexKeys(command) => command.encode(),
         }
     }
 
@@ -117,7 +144,7 @@ impl LogCommand {
     /// [needs a newer build](DecodeError::needs_newer_build), the replica must stop, not skip.
     pub fn decode(payload: Bytes) -> Result<LogCommand, DecodeError> {
         let version = match payload.first() {
-            Some(&VERSION_FLAGS) => VERSION_FLAGS,
+            Some(&later @ (VERSION_FLAGS | VERSION_ON_DISK)) => later,
             _ => VERSION,
         };
         let mut reader = Reader::new("log command", payload);
@@ -141,6 +168,7 @@ impl LogCommand {
             }
             KIND_ADVANCE_START => LogCommand::AdvanceStart(AdvanceStart::read(&mut reader)?),
             KIND_TRIM => LogCommand::Trim(Trim::read(&mut reader)?),
+            KIND_INDEX_KEYS => LogCommand::IndexKeys(IndexKeys::read(&mut reader)?),
             kind => return Err(reader.unknown_kind(kind)),
         };
         let needed =
@@ -159,7 +187,15 @@ impl LogCommand {
             LogCommand::Append(append) => append.time,
             LogCommand::AdvanceStart(advance) => advance.time,
             LogCommand::Trim(trim) => trim.time,
+            LogCommand::IndexKeys(command) => command.time,
         }
+    }
+
+    /// Whether the partition must [move its tables](super::PartitionState::move_to_disk) before it
+    /// applies this payload.
+    #[must_use]
+    pub fn needs_disk_tables(payload: &[u8]) -> bool {
+        matches!(payload, [VERSION_ON_DISK, ..] | [VERSION, KIND_INDEX_KEYS, ..])
     }
 }
 
@@ -221,7 +257,9 @@ impl Append {
     }
 
     fn version(&self) -> u8 {
-        if self.batches.iter().any(|batch| batch.flags() > FLAG_CONDITIONAL) {
+        if self.batches.iter().any(|batch| batch.on_disk) {
+            VERSION_ON_DISK
+        } else if self.batches.iter().any(|batch| batch.flags() > FLAG_CONDITIONAL) {
             VERSION_FLAGS
         } else {
             VERSION
@@ -251,7 +289,7 @@ impl Append {
         let mut rows = Vec::with_capacity(count);
         for _ in 0..count {
             let flags = reader.u8()?;
-            if flags > FLAG_CONDITIONAL | FLAG_ANY_SEQUENCE | FLAG_VALIDATED {
+            if flags > FLAG_CONDITIONAL | FLAG_ANY_SEQUENCE | FLAG_VALIDATED | FLAG_ON_DISK {
                 return Err(reader.invalid("a batch has unknown flags"));
             }
             let conditional = flags & FLAG_CONDITIONAL != 0;
@@ -268,6 +306,7 @@ impl Append {
                 expect_end_offset,
                 any_sequence: flags & FLAG_ANY_SEQUENCE != 0,
                 validated: flags & FLAG_VALIDATED != 0,
+                on_disk: flags & FLAG_ON_DISK != 0,
                 ..AppendBatch::plain(reader.raw(length)?)
             });
         }
@@ -277,7 +316,7 @@ impl Append {
     /// The keys follow the batches, so that batches have the same position in every kind of append.
     fn write_keys(&self, writer: &mut Writer) {
         for batch in &self.batches {
-            let keys = batch.keys.as_ref().expect("a topic indexes all of its keys or none");
+            let keys = batch.keys.as_ref().expect("all batches of an entry have keys, or none");
             writer.list(&keys.expected, EXPECTED_VERSIONS_MAX, |writer, expected| {
                 writer.raw(&expected.key.to_bytes());
                 writer.u64(expected.version);
@@ -285,6 +324,14 @@ impl Append {
             writer.list(&keys.records, KEYED_RECORDS_MAX, |writer, key| {
                 KeyHash::write_option(*key, writer);
             });
+            if batch.on_disk {
+                writer.list(&keys.conditions, KEYED_RECORDS_MAX, |writer, condition| {
+                    writer.u32(condition.record);
+                    writer.u64(condition.version);
+                });
+            } else {
+                assert!(keys.conditions.is_empty(), "conditions below their feature level");
+            }
         }
     }
 
@@ -294,7 +341,13 @@ impl Append {
                 Ok(ExpectedVersion { key: KeyHash::read(reader)?, version: reader.u64()? })
             })?;
             let records = reader.list(KEYED_RECORDS_MAX, 16, KeyHash::read_option)?;
-            batch.keys = Some(BatchKeys { expected, records });
+            let mut conditions = Vec::new();
+            if batch.on_disk {
+                conditions = reader.list(KEYED_RECORDS_MAX, CONDITION_BYTES, |reader| {
+                    Ok(RecordCondition { record: reader.u32()?, version: reader.u64()? })
+                })?;
+            }
+            batch.keys = Some(BatchKeys { expected, records, conditions });
         }
         Ok(())
     }
@@ -311,6 +364,7 @@ impl AppendBatch {
             ids: None,
             any_sequence: false,
             validated: false,
+            on_disk: false,
         }
     }
 
@@ -320,14 +374,23 @@ impl AppendBatch {
         self.bytes.len() + self.hash_bytes()
     }
 
+    /// Whether an entry with only this batch stays within [`ENTRY_BYTES_MAX`].
+    #[must_use]
+    pub fn fits_an_entry(&self) -> bool {
+        Append::batches_end(1, self.entry_bytes()) <= ENTRY_BYTES_MAX
+    }
+
     fn flags(&self) -> u8 {
         (u8::from(self.expect_end_offset.is_some()) * FLAG_CONDITIONAL)
             | (u8::from(self.any_sequence) * FLAG_ANY_SEQUENCE)
             | (u8::from(self.validated) * FLAG_VALIDATED)
+            | (u8::from(self.on_disk) * FLAG_ON_DISK)
     }
 
     fn hash_bytes(&self) -> usize {
+        let with_conditions = self.keys.as_ref().filter(|_| self.on_disk);
         self.keys.as_ref().map_or(0, BatchKeys::encoded_bytes)
+            + with_conditions.map_or(0, |keys| 4 + keys.conditions.len() * CONDITION_BYTES)
             + self.ids.as_ref().map_or(0, BatchIds::encoded_bytes)
     }
 }
@@ -366,6 +429,42 @@ impl Trim {
     }
 }
 
+impl IndexKeys {
+    /// The payload of the Raft entry.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut writer = Writer::with_capacity(30 + self.keys.len() * KeyHash::BYTES);
+        writer.u8(VERSION);
+        writer.u8(KIND_INDEX_KEYS);
+        writer.u64(self.time.0);
+        writer.u64(self.keys_end);
+        writer.u64(self.base_offset);
+        writer
+            .list(&self.keys, KEYED_RECORDS_MAX, |writer, key| KeyHash::write_option(*key, writer));
+        writer.finish()
+    }
+
+    /// The offset after the last record.
+    #[must_use]
+    pub fn end(&self) -> u64 {
+        self.base_offset + u64::try_from(self.keys.len()).expect("a usize fits 64 bits")
+    }
+
+    fn read(reader: &mut Reader) -> Result<IndexKeys, DecodeError> {
+        let command = IndexKeys {
+            time: EntryTime(reader.u64()?),
+            keys_end: reader.u64()?,
+            base_offset: reader.u64()?,
+            keys: reader.list(KEYED_RECORDS_MAX, KeyHash::BYTES, KeyHash::read_option)?,
+        };
+        if (command.keys_end..=OFFSET_MAX).contains(&command.base_offset) {
+            Ok(command)
+        } else {
+            Err(reader.invalid("an offset is out of range"))
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -377,11 +476,15 @@ mod tests {
             expect_end_offset in any::<Option<u64>>(),
             bytes in proptest::collection::vec(any::<u8>(), 0..80),
             keys in any_keys(),
-            (any_sequence, validated) in any::<(bool, bool)>(),
+            (any_sequence, validated, on_disk) in any::<(bool, bool, bool)>(),
+            condition in any::<Option<(u32, u64)>>(),
         ) -> AppendBatch {
             let bytes = bytes.into();
-            let keys = Some(keys);
-            AppendBatch { expect_end_offset, bytes, keys, ids: None, any_sequence, validated }
+            let condition = condition.map(|(record, version)| RecordCondition { record, version });
+            let conditions = Vec::from_iter(condition.filter(|_| on_disk));
+            let keys = Some(BatchKeys { conditions, ..keys });
+            let plain = AppendBatch::plain(bytes);
+            AppendBatch { expect_end_offset, keys, any_sequence, validated, on_disk, ..plain }
         }
     }
 
@@ -391,7 +494,7 @@ mod tests {
         let expected = expected.prop_map(|(key, version)| ExpectedVersion { key, version });
         let records = proptest::collection::vec(proptest::option::of(key()), 0..4);
         (proptest::collection::vec(expected, 0..3), records)
-            .prop_map(|(expected, records)| BatchKeys { expected, records })
+            .prop_map(|(expected, records)| BatchKeys { expected, records, conditions: Vec::new() })
     }
 
     fn any_command() -> impl Strategy<Value = LogCommand> {
@@ -406,7 +509,17 @@ mod tests {
         });
         let trim = (any::<u64>(), any::<u64>())
             .prop_map(|(time, before)| LogCommand::Trim(Trim { time: EntryTime(time), before }));
-        prop_oneof![append, advance, trim]
+        let index =
+            (any::<u64>(), 7..OFFSET_MAX, any_keys()).prop_map(|(time, base_offset, keys)| {
+                let time = EntryTime(time);
+                LogCommand::IndexKeys(IndexKeys {
+                    time,
+                    keys_end: 7,
+                    base_offset,
+                    keys: keys.records,
+                })
+            });
+        prop_oneof![append, advance, trim, index]
     }
 
     proptest! {
@@ -440,7 +553,7 @@ mod tests {
 
     #[test]
     fn a_command_of_a_newer_build_is_distinguished_from_a_damaged_one() {
-        let newer = LogCommand::decode(Bytes::from_static(&[3, 1])).expect_err("version 3");
+        let newer = LogCommand::decode(Bytes::from_static(&[4, 1])).expect_err("version 4");
         assert!(newer.needs_newer_build());
         let kind = LogCommand::decode(Bytes::from_static(&[1, 9])).expect_err("kind 9");
         assert!(kind.needs_newer_build());

@@ -11,9 +11,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use super::keys::KeyHash;
+use super::{KeyHash, SeenId};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::{IDS_MAX, KEYED_RECORDS_MAX};
+use crate::limits::{IDS_MAX, KEYED_RECORDS_MAX, OFFSET_MAX};
 use crate::time::EntryTime;
 
 const ROW_VERSION: u8 = 1;
@@ -50,7 +50,7 @@ pub struct IdRow {
     ids: Vec<KeyHash>,
 }
 
-/// The recent event ids of one partition.
+/// The recent event ids of a partition that keeps them in memory; see `on_disk` for the others.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct IdWindow {
     /// The first offset whose id is remembered.
@@ -76,6 +76,26 @@ impl BatchIds {
 }
 
 impl Repeats {
+    /// Computes the offsets that a batch's records would get from `next` on.
+    pub(super) fn find(
+        ids: &BatchIds,
+        mut next: u64,
+        offset_of: impl Fn(KeyHash) -> Option<u64>,
+    ) -> Repeats {
+        let mut repeats = Repeats::default();
+        let mut own = BTreeMap::new();
+        for (index, id) in (0..).zip(&ids.records) {
+            let offset = offset_of(*id).unwrap_or_else(|| *own.entry(id).or_insert(next));
+            repeats.offsets.push(offset);
+            if offset == next {
+                next += 1;
+            } else {
+                repeats.indexes.push(index);
+            }
+        }
+        repeats
+    }
+
     /// Whether every record of the batch is a duplicate.
     #[must_use]
     pub fn are_all(&self) -> bool {
@@ -97,6 +117,21 @@ impl Repeats {
 }
 
 impl IdRow {
+    pub(super) fn of_new(
+        ids: &BatchIds,
+        repeats: &Repeats,
+        base_offset: u64,
+        time: EntryTime,
+    ) -> IdRow {
+        IdRow { base_offset, time, ids: repeats.new_of(&ids.records).copied().collect() }
+    }
+
+    /// Each id, with its offset and time.
+    pub fn seen(&self) -> impl Iterator<Item = (KeyHash, SeenId)> {
+        let seen = (self.base_offset..).map(|offset| SeenId { offset, time: self.time });
+        self.ids.iter().copied().zip(seen)
+    }
+
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::with_capacity(ROW_HEADER_BYTES + self.ids.len() * KeyHash::BYTES);
@@ -112,12 +147,17 @@ impl IdRow {
         let mut reader = Reader::new("row of event ids", bytes);
         reader.version(ROW_VERSION)?;
         let base_offset = reader.u64()?;
+        if base_offset > OFFSET_MAX {
+            return Err(reader.invalid("an offset is out of range"));
+        }
         let time = EntryTime(reader.u64()?);
         let row = IdRow { base_offset, time, ids: read_ids(&mut reader)? };
         reader.finish().map(|()| row)
     }
 
-    fn end(&self) -> u64 {
+    /// The offset after that of the last id.
+    #[must_use]
+    pub fn end(&self) -> u64 {
         self.base_offset + u64::try_from(self.ids.len()).expect("a usize fits 64 bits")
     }
 }
@@ -150,30 +190,15 @@ impl IdWindow {
         }
     }
 
-    /// Computes the offsets that a batch's records would get, without changing anything.
-    pub(super) fn look_up(&self, ids: &BatchIds) -> Repeats {
-        let mut repeats = Repeats::default();
-        let mut own = BTreeMap::new();
-        let mut next = self.end();
-        for (index, id) in (0..).zip(&ids.records) {
-            let offset = *self.offsets.get(id).unwrap_or_else(|| own.entry(id).or_insert(next));
-            repeats.offsets.push(offset);
-            if offset == next {
-                next += 1;
-            } else {
-                repeats.indexes.push(index);
-            }
-        }
-        repeats
+    pub(super) fn offset_of(&self, id: KeyHash) -> Option<u64> {
+        self.offsets.get(&id).copied()
     }
 
     /// Remembers the new ids of a batch, which must have at least one.
-    pub(super) fn record(&mut self, ids: &BatchIds, repeats: &Repeats, time: EntryTime) -> IdRow {
-        let new = repeats.new_of(&ids.records).copied().collect();
-        let row = IdRow { base_offset: self.end(), time, ids: new };
-        assert!(self.restore(row.clone()), "a row of new ids follows the last");
-        self.forget(time, ids.window_ms);
-        row
+    pub(super) fn record(&mut self, row: IdRow, window_ms: u64) {
+        let time = row.time;
+        assert!(self.restore(row), "a row of new ids follows the last");
+        self.forget(time, window_ms);
     }
 
     /// Restores a stored row. Returns `false` if it does not continue the window.

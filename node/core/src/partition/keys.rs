@@ -6,7 +6,7 @@
 //!
 //! Keys are identified by a 128-bit hash, which the leader computes and stores next to the batch.
 //! Apply never decodes records, so differences in decompression between builds can't make replicas
-//! diverge. Among a million keys, a collision is less likely than 1 in 10^26. Keys crafted to
+//! diverge. Among a billion keys, a collision is less likely than 1 in 10^20. Keys crafted to
 //! collide share one version, but a read by key compares the actual key.
 //!
 //! The links between a key's records are in `back_pointer`.
@@ -16,9 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
-use super::BatchOutcome;
+use super::{BatchOutcome, Repeats};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::{KEYS_MAX, OFFSET_MAX};
+use crate::zoo::{self, Bug};
 
 const TABLE_VERSION: u8 = 1;
 
@@ -53,7 +54,7 @@ pub(super) struct PreviousOffsets {
     pub(super) skip_point: Option<Option<u64>>,
 }
 
-/// The heads of all keys of a partition, or of those that changed between two log positions.
+/// The heads of some or all keys of a partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyTable {
     // Ordered, so that its bytes are the same on every replica.
@@ -67,6 +68,17 @@ pub struct BatchKeys {
     pub expected: Vec<ExpectedVersion>,
     /// The key of each record, in order; `None` where it has none.
     pub records: Vec<Option<KeyHash>>,
+    /// The conditions in the records' headers, in their order. Only with
+    /// [`on_disk`](super::AppendBatch::on_disk).
+    pub conditions: Vec<RecordCondition>,
+}
+
+/// A condition on the version that a record's key has just before that record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecordCondition {
+    /// The record's index in its batch.
+    pub record: u32,
+    pub version: u64,
 }
 
 /// A condition on one key.
@@ -128,12 +140,17 @@ impl KeyTable {
         self.heads.keys().copied()
     }
 
+    /// The keys with their heads, in the order of their hashes.
+    pub fn iter(&self) -> impl Iterator<Item = (KeyHash, KeyHead)> {
+        self.heads.iter().map(|(key, head)| (*key, *head))
+    }
+
     /// Merges in later changes from the same log.
     pub fn absorb(&mut self, newer: KeyTable) {
         self.heads.extend(newer.heads);
     }
 
-    /// Checks a batch's version conditions and the key limit. Returns `None` if the batch passes.
+    /// Checks the versions that a batch expects as a whole. Returns `None` if the batch passes.
     pub(super) fn rejection(&self, keys: &BatchKeys, record_count: u32) -> Option<BatchOutcome> {
         if u32::try_from(keys.records.len()) != Ok(record_count) {
             return Some(BatchOutcome::Malformed);
@@ -144,11 +161,43 @@ impl KeyTable {
                 return Some(BatchOutcome::VersionConflict { index, version });
             }
         }
-        let is_full = self.len() + keys.records.len() > KEYS_MAX && {
+        None
+    }
+
+    /// Checks the conditions of single records. A repeated event is neither checked nor counted.
+    pub(super) fn record_conflict(
+        &self,
+        keys: &BatchKeys,
+        repeats: &Repeats,
+    ) -> Option<BatchOutcome> {
+        let mut conditions = keys.conditions.iter().peekable();
+        let mut versions = BTreeMap::new();
+        for (record, key) in (0..).zip(&keys.records) {
+            conditions.peek()?;
+            let condition = conditions.next_if(|condition| condition.record == record);
+            if repeats.indexes.binary_search(&record).is_ok() {
+                continue;
+            }
+            let stored = || key.and_then(|key| self.get(key)).map_or(0, |head| head.version);
+            let version = versions.entry(key).or_insert_with(stored);
+            let is_tolerated = |expected| zoo::is(Bug::HeaderVersionAtLeast) && expected < *version;
+            if let Some(RecordCondition { version: expected, .. }) = condition.copied()
+                && expected != *version
+                && !is_tolerated(expected)
+            {
+                return Some(BatchOutcome::RecordConflict { record, version: *version });
+            }
+            *version += 1;
+        }
+        conditions.next().map(|_| BatchOutcome::Malformed)
+    }
+
+    /// Whether a batch's new keys would exceed [`KEYS_MAX`].
+    pub(super) fn overflows_with(&self, keys: &BatchKeys) -> bool {
+        self.len() + keys.records.len() > KEYS_MAX && {
             let new = keys.records.iter().flatten().filter(|key| !self.heads.contains_key(key));
             self.len() + new.collect::<BTreeSet<_>>().len() > KEYS_MAX
-        };
-        is_full.then_some(BatchOutcome::TooManyKeys)
+        }
     }
 
     /// Counts one more record of a key, at `offset`.
@@ -171,7 +220,8 @@ impl KeyTable {
     }
 
     /// Whether every head is possible in a log that ends at `next_offset`.
-    pub(super) fn fits(&self, next_offset: u64) -> bool {
+    #[must_use]
+    pub fn fits(&self, next_offset: u64) -> bool {
         let fits = |head: &KeyHead| {
             let skip_points =
                 head.skip_point_last.is_some() == (head.version >= SKIP_POINT_VERSIONS);
@@ -184,16 +234,7 @@ impl KeyTable {
     /// The bytes of the whole table.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let mut writer = Writer::with_capacity(5 + self.len() * KEY_ROW_BYTES);
-        writer.u8(TABLE_VERSION);
-        writer.count(self.len());
-        for (key, head) in &self.heads {
-            writer.raw(&key.to_bytes());
-            writer.u64(head.version);
-            writer.u64(head.offset_last);
-            writer.u64(offset_or_none(head.skip_point_last));
-        }
-        writer.finish()
+        encode_heads(self.heads.iter())
     }
 
     /// Reads what [`KeyTable::encode`] wrote.
@@ -220,12 +261,33 @@ impl KeyTable {
         reader.finish()?;
         Ok(KeyTable { heads: heads.into_iter().collect() })
     }
+}
 
-    /// Encodes one key's storage row, as a table that has only this key.
-    pub(super) fn encode_row(&self, key: KeyHash) -> Option<Bytes> {
-        let head = self.get(key)?;
-        Some(KeyTable { heads: [(key, head)].into() }.encode())
+impl Extend<(KeyHash, KeyHead)> for KeyTable {
+    fn extend<T: IntoIterator<Item = (KeyHash, KeyHead)>>(&mut self, heads: T) {
+        self.heads.extend(heads);
     }
+}
+
+impl KeyHead {
+    /// Encodes one key's storage row, as a table that has only this key.
+    #[must_use]
+    pub fn encode_row(self, key: KeyHash) -> Bytes {
+        encode_heads(std::iter::once((&key, &self)))
+    }
+}
+
+fn encode_heads<'a>(heads: impl ExactSizeIterator<Item = (&'a KeyHash, &'a KeyHead)>) -> Bytes {
+    let mut writer = Writer::with_capacity(5 + heads.len() * KEY_ROW_BYTES);
+    writer.u8(TABLE_VERSION);
+    writer.count(heads.len());
+    for (key, head) in heads {
+        writer.raw(&key.to_bytes());
+        writer.u64(head.version);
+        writer.u64(head.offset_last);
+        writer.u64(offset_or_none(head.skip_point_last));
+    }
+    writer.finish()
 }
 
 /// Encodes an optional offset as the offset plus one, or 0 for `None`.
@@ -234,7 +296,13 @@ pub(super) fn offset_or_none(offset: Option<u64>) -> u64 {
 }
 
 impl BatchKeys {
-    /// The encoded size in an entry.
+    /// Whether the batch or one of its records expects a version.
+    #[must_use]
+    pub fn has_conditions(&self) -> bool {
+        !self.expected.is_empty() || !self.conditions.is_empty()
+    }
+
+    /// The encoded size in an entry, without `conditions`.
     #[must_use]
     pub fn encoded_bytes(&self) -> usize {
         4 + self.expected.len() * (KeyHash::BYTES + 8) + 4 + self.records.len() * KeyHash::BYTES
@@ -263,6 +331,7 @@ mod tests {
                 .map(|(key, version)| ExpectedVersion { key: hash(key), version: *version })
                 .collect(),
             records: keys.iter().map(|key| Some(hash(key))).collect(),
+            conditions: Vec::new(),
         }
     }
 
@@ -288,8 +357,25 @@ mod tests {
             full.count(KeyHash::of(&number.to_be_bytes()), number);
         }
         full.count(KeyHash::of(b"a"), OFFSET_MAX);
-        assert_eq!(full.rejection(&batch(&["a", "a"], &[("a", 1)]), 2), None);
-        assert_eq!(full.rejection(&batch(&["a", "b"], &[]), 2), Some(BatchOutcome::TooManyKeys));
+        assert!(!full.overflows_with(&batch(&["a", "a"], &[])));
+        assert!(full.overflows_with(&batch(&["a", "b"], &[])));
+    }
+
+    #[test]
+    fn a_record_s_condition_counts_the_new_records_of_its_key_before_it() {
+        let conflict = |conditions: &[(u32, u64)], repeated: &[u32]| {
+            let condition = |&(record, version)| RecordCondition { record, version };
+            let conditions = conditions.iter().map(condition).collect();
+            let keys = BatchKeys { conditions, ..batch(&["a", "b", "a"], &[]) };
+            let repeats = Repeats { indexes: repeated.to_vec(), ..Repeats::default() };
+            table(&[("a", 0)]).record_conflict(&keys, &repeats)
+        };
+        let third_has = |version| Some(BatchOutcome::RecordConflict { record: 2, version });
+        assert_eq!(conflict(&[(0, 1), (1, 0), (2, 2)], &[]), None);
+        assert_eq!(conflict(&[(0, 1), (2, 1)], &[]), third_has(2));
+        assert_eq!(conflict(&[(0, 0), (2, 1)], &[0]), None);
+        assert_eq!(conflict(&[(2, 2)], &[0]), third_has(1));
+        assert_eq!(conflict(&[(3, 0)], &[]), Some(BatchOutcome::Malformed));
     }
 
     #[test]

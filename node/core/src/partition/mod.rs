@@ -11,6 +11,7 @@
 //! - `batch`, `batch_facts`, `producers`, `chain_hash`, `index_record`: the parts of an append;
 //! - `keys`, `back_pointer`: key versions and links, if the topic indexes its keys;
 //! - `ids`: deduplication, if the topic has unique event ids;
+//! - `on_disk`, `page`: keys and ids outside memory, and their transfer to a new replica;
 //! - `checkpoint_list`, `retention`: checkpoints, and which prefix may be deleted;
 //! - `persist`: the encoding of the state.
 
@@ -23,7 +24,9 @@ mod command;
 mod ids;
 mod index_record;
 mod keys;
+mod on_disk;
 mod outcome;
+mod page;
 mod persist;
 mod producers;
 pub mod retention;
@@ -32,17 +35,21 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-pub use self::back_pointer::BackPointer;
+pub use self::back_pointer::{BackPointer, PointerRow};
 use self::batch::EntryChanges;
 pub use self::chain_hash::ChainHash;
 pub use self::checkpoint_list::CheckpointLimits;
 use self::checkpoint_list::{CheckpointList, LogEnd};
-pub use self::command::{AdvanceStart, Append, AppendBatch, LogCommand, Trim};
+pub use self::command::{AdvanceStart, Append, AppendBatch, IndexKeys, LogCommand, Trim};
 use self::ids::IdWindow;
 pub use self::ids::{BatchIds, IdRow, Repeats};
 pub use self::index_record::{IndexRecord, IndexedBatch};
-pub use self::keys::{BatchKeys, ExpectedVersion, KeyHash, KeyHead, KeyTable, SKIP_POINT_VERSIONS};
+pub use self::keys::{
+    BatchKeys, ExpectedVersion, KeyHash, KeyHead, KeyTable, RecordCondition, SKIP_POINT_VERSIONS,
+};
+pub use self::on_disk::{DiskTables, IdGenerations, Loaded, SeenId};
 pub use self::outcome::{Applied, BatchOutcome, Checkpoint, CheckpointSummary, LogStartMoved};
+pub use self::page::{PageCursor, PagePosition, SnapshotPage};
 pub use self::persist::{
     CHECKPOINT_BYTES_MAX, ProducerSummary, checkpoint_with_ids, checkpoint_with_keys,
     checkpoint_without_keys,
@@ -76,6 +83,8 @@ pub struct PartitionState {
     keys: KeyTable,
     /// `None` if the topic does not deduplicate event ids, and before its first batch.
     ids: Option<IdWindow>,
+    /// Set from the first command of feature level 6 on; `keys` and `ids` are then empty.
+    disk: Option<DiskTables>,
     checkpoint_list: CheckpointList,
 }
 
@@ -106,8 +115,18 @@ impl PartitionState {
             producers: Producers::default(),
             keys: KeyTable::default(),
             ids: None,
+            disk: None,
             checkpoint_list: CheckpointList::new(limits),
         }
+    }
+
+    /// Applies an append to a partition whose keys and ids, if it has any, are in memory.
+    ///
+    /// # Panics
+    /// If they are on disk, and as [`apply_loaded`](Self::apply_loaded).
+    pub fn apply_append(&mut self, at: RaftPosition, append: &Append) -> Applied {
+        assert!(self.disk.is_none(), "the rows of entry {at} were not loaded");
+        self.apply_loaded(at, append, Loaded::default())
     }
 
     /// Applies an append. A batch sees the effect of those before it in the same entry.
@@ -115,14 +134,14 @@ impl PartitionState {
     /// # Panics
     /// If `at` does not follow the last applied entry: a replica that skips or repeats an entry
     /// must not go on.
-    pub fn apply_append(&mut self, at: RaftPosition, append: &Append) -> Applied {
+    pub fn apply_loaded(&mut self, at: RaftPosition, append: &Append, loaded: Loaded) -> Applied {
         self.advance_to(at);
         let time = self.advance_time(append.time);
         let base_offset = self.next_offset;
         let mut outcomes = Vec::with_capacity(append.batches.len());
         let mut indexed = Vec::new();
         let mut left_out = Vec::new();
-        let mut changes = EntryChanges::default();
+        let mut changes = EntryChanges { loaded, ..EntryChanges::default() };
         for (batch, range) in append.batches.iter().zip(append.ranges()) {
             let offset = self.next_offset;
             let outcome = self.apply_batch(batch, time, &mut changes);
@@ -165,7 +184,9 @@ impl PartitionState {
             producers_changed: changes.producers.into_iter().collect(),
             producers_removed,
             id_rows: changes.id_rows,
-            keys_changed: changes.keys.into_iter().collect(),
+            keys_changed: changes.keys,
+            keys_replaced: changes.keys_replaced,
+            pointer_rows: Vec::new(),
             checkpoint,
             checkpoints_removed,
             log_start_moved: None,
@@ -333,7 +354,7 @@ impl PartitionState {
         self.producers.len()
     }
 
-    /// Remembered event ids.
+    /// The event ids in memory.
     #[must_use]
     pub fn event_id_count(&self) -> usize {
         let count = self.ids.as_ref().map_or(0, |ids| ids.end() - ids.start);
@@ -345,7 +366,7 @@ impl PartitionState {
         self.producers.iter().map(|(id, _)| id)
     }
 
-    /// The keys' versions; none where the topic does not index its keys.
+    /// The keys' versions in memory.
     #[must_use]
     pub fn keys(&self) -> &KeyTable {
         &self.keys
@@ -375,12 +396,15 @@ impl PartitionState {
         }
         let number = self.checkpoint_list.number_next();
         let summary = CheckpointSummary { number, position: at, next_offset, bytes_total, time };
+        if let Some(disk) = &mut self.disk {
+            let missed = u64::from(zoo::is(Bug::CheckpointMissesKey));
+            disk.checkpoint_keys_end = disk.keys_end.saturating_sub(missed);
+        }
         let state_bytes = self.encode_as_starting_at(summary);
         // The newest checkpoint is never thinned out, so every replica has the same one.
         let changed_since =
             self.checkpoint_list.checkpoints.last().map_or(0, |last| last.next_offset);
-        let skipped = u64::from(zoo::is(Bug::CheckpointMissesKey) && changed_since > 0);
-        let keys_changed = self.keys.changed_since(changed_since + skipped);
+        let keys_changed = self.keys.changed_since(changed_since);
         let removed = self.checkpoint_list.push(summary, self.log_start);
         (Some(Checkpoint { summary, state_bytes, keys_changed }), removed)
     }

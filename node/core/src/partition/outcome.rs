@@ -1,8 +1,11 @@
 //! The results of applying one entry: the outcomes for its proposer, and the changes to store.
 
+use std::ops::Range;
+
+use super::back_pointer::PointerRow;
 use super::ids::{IdRow, Repeats};
 use super::index_record::IndexRecord;
-use super::keys::{KeyHash, KeyTable};
+use super::keys::KeyTable;
 use crate::ids::{ProducerEpoch, ProducerId};
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
@@ -33,6 +36,18 @@ pub enum BatchOutcome {
         index: u32,
         /// The key's actual version when the batch was applied.
         version: u64,
+    },
+    /// The version that a record's header expects is not the actual one.
+    RecordConflict {
+        /// The record's index in the batch.
+        record: u32,
+        /// The version that its key would have had before it.
+        version: u64,
+    },
+    /// The batch expects a version, and the key index is still being built.
+    KeyIndexBehind {
+        /// The records that are not counted yet.
+        offsets: Range<u64>,
     },
     /// The batch has a new key, and the partition has reached its limit of keys.
     TooManyKeys,
@@ -69,7 +84,11 @@ pub struct Applied {
     /// Rows of event ids to be written.
     pub id_rows: Vec<IdRow>,
     /// Keys whose rows are to be written.
-    pub keys_changed: Vec<KeyHash>,
+    pub keys_changed: KeyTable,
+    /// The entry's undo row: the heads that it replaced and that a checkpoint still needs.
+    pub keys_replaced: KeyTable,
+    /// Back pointers of records whose index records have none.
+    pub pointer_rows: Vec<PointerRow>,
     /// A checkpoint made at this entry. The caller stores it and rewrites the checkpoint list.
     pub checkpoint: Option<Checkpoint>,
     /// The Raft indices of earlier checkpoints to delete. The caller also rewrites the checkpoint

@@ -22,7 +22,7 @@ use super::checkpoint_list::{CheckpointLimits, CheckpointList};
 use super::ids::{ID_ROWS_BYTES_MAX, IdRow, IdWindow};
 use super::keys::{KEY_ROW_BYTES, KeyHash, KeyTable};
 use super::producers::{AcceptedBatch, Producers};
-use super::{CheckpointSummary, Membership, PartitionState};
+use super::{CheckpointSummary, DiskTables, Membership, PartitionState};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::ProducerId;
 use crate::limits::{
@@ -38,6 +38,8 @@ const HEAD_VERSION: u8 = 1;
 const HEAD_TRIMMED_VERSION: u8 = 2;
 /// Adds the first offset whose event id is remembered, and an optional trim offset.
 const HEAD_UNIQUE_VERSION: u8 = 3;
+/// Adds the [`DiskTables`], and an optional trim offset.
+const HEAD_ON_DISK_VERSION: u8 = 4;
 const CHECKPOINT_LIST_VERSION: u8 = 1;
 const CHECKPOINT_VERSION: u8 = 1;
 /// Wraps a version 1 checkpoint together with the key table.
@@ -79,7 +81,12 @@ impl PartitionState {
     /// One key's row; `None` where it was never written.
     #[must_use]
     pub fn encode_key(&self, key: KeyHash) -> Option<Bytes> {
-        self.keys.encode_row(key)
+        self.keys.get(key).map(|head| head.encode_row(key))
+    }
+
+    /// The last applied entry according to a head row.
+    pub fn applied_of_head(head: Bytes) -> Result<Option<RaftPosition>, DecodeError> {
+        decode_head(head).map(|state| state.applied)
     }
 
     /// Restores the state from its rows; producers may be in any order. If the topic indexes its
@@ -173,6 +180,7 @@ impl PartitionState {
         let is_trimmed = self.trimmed > log_start;
         writer.u8(match self.ids {
             Some(_) => HEAD_UNIQUE_VERSION,
+            None if self.disk.is_some() => HEAD_ON_DISK_VERSION,
             None if is_trimmed => HEAD_TRIMMED_VERSION,
             None => HEAD_VERSION,
         });
@@ -188,7 +196,11 @@ impl PartitionState {
         writer.u64(self.time_last.0);
         writer.i64(self.timestamp_max);
         if let Some(ids) = &self.ids {
-            writer.u64(if zoo::is(Bug::IdsNotStored) { self.next_offset } else { ids.start });
+            writer.u64(ids.start);
+            writer.bool(is_trimmed);
+        }
+        if let Some(disk) = self.disk {
+            disk.write(&mut writer);
             writer.bool(is_trimmed);
         }
         if is_trimmed {
@@ -232,7 +244,7 @@ impl PartitionState {
             return Err(invalid("a checkpoint lies before the log start"));
         }
         let in_log = |batch: &AcceptedBatch| {
-            self.ids.is_some()
+            self.has_unique_ids()
                 || batch.base_offset + u64::from(batch.record_count) <= self.next_offset
         };
         if !self.producers.iter().all(|(_, producer)| producer.batches.iter().all(in_log)) {
@@ -295,7 +307,7 @@ fn split_checkpoint(bytes: Bytes) -> Result<(Bytes, Option<Bytes>), DecodeError>
 
 fn decode_head(head: Bytes) -> Result<PartitionState, DecodeError> {
     let version = match head.first() {
-        Some(&later @ (HEAD_TRIMMED_VERSION | HEAD_UNIQUE_VERSION)) => later,
+        Some(&later @ HEAD_TRIMMED_VERSION..=HEAD_ON_DISK_VERSION) => later,
         _ => HEAD_VERSION,
     };
     let mut reader = Reader::new("partition head", head);
@@ -315,12 +327,16 @@ fn decode_head(head: Bytes) -> Result<PartitionState, DecodeError> {
         producers: Producers::default(),
         keys: KeyTable::default(),
         ids: None,
+        disk: None,
         checkpoint_list: CheckpointList::new(limits),
     };
     if version == HEAD_UNIQUE_VERSION {
         state.ids = Some(IdWindow::starting_at(reader.u64()?));
     }
-    if version == HEAD_TRIMMED_VERSION || version == HEAD_UNIQUE_VERSION && reader.bool()? {
+    if version == HEAD_ON_DISK_VERSION {
+        state.disk = Some(DiskTables::read(&mut reader, state.next_offset)?);
+    }
+    if version == HEAD_TRIMMED_VERSION || version >= HEAD_UNIQUE_VERSION && reader.bool()? {
         state.trimmed = reader.u64()?;
         if state.trimmed <= state.log_start {
             return Err(reader.invalid("records are deleted that are not stored"));

@@ -113,7 +113,7 @@ impl Setting {
     /// Whether only the topic's creation can set it.
     #[must_use]
     pub fn is_fixed(self) -> bool {
-        matches!(self, Setting::CheckpointBytes | Setting::CheckpointMs | Setting::Keys)
+        matches!(self, Setting::CheckpointBytes | Setting::CheckpointMs)
             || matches!(self, Setting::Ids | Setting::IdsWindowMs)
     }
 

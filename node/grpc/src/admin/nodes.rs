@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::FutureExt as _;
-use node_core::cluster_report::{ClusterReport, Phase, name_of, node_status};
+use node_core::cluster_report::{ClusterReport, Phase, ReplicaProgress, name_of, node_status};
 use node_core::ids::{GroupId, NodeLabel, NodeUuid};
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState, Move, NodeState};
 use quipu_proto::v1;
@@ -215,6 +215,8 @@ fn status_of(
     let status = node_status(metadata, cluster_report, node);
     let Some(record) = metadata.nodes().get(&node) else { return v1::NodeStatus::default() };
     let count = |length: usize| u32::try_from(length).unwrap_or(u32::MAX);
+    let mut waits = waits(cluster_node, metadata, cluster_report, &status.moves_left);
+    waits.extend(transfers_to(node, metadata, cluster_report));
     v1::NodeStatus {
         node_id: record.label.0,
         uuid: node.to_string(),
@@ -235,7 +237,7 @@ fn status_of(
         unknown: status.unknown,
         moves_left: count(status.moves_left.len()),
         bytes_left: status.bytes_left,
-        waits: waits(cluster_node, metadata, cluster_report, &status.moves_left),
+        waits,
     }
 }
 
@@ -257,6 +259,22 @@ fn names(metadata: &MetadataState, groups: &[GroupId]) -> Vec<String> {
         Some(name_of(metadata, *group, record))
     });
     named.collect()
+}
+
+/// Describes the snapshots that a node is receiving in pages.
+fn transfers_to(
+    node: NodeUuid,
+    metadata: &MetadataState,
+    cluster_report: &ClusterReport,
+) -> impl Iterator<Item = String> {
+    let transfers = metadata.groups().iter().filter_map(move |(group, record)| {
+        let (_, lead) = cluster_report.lead(*group)?;
+        let mut own = lead.members.values().filter(|member| member.node == node);
+        let percent = own.find_map(|member| member.snapshot_percent)?;
+        let name = name_of(metadata, *group, record);
+        Some(format!("{name}: has received {percent} % of the keys and ids"))
+    });
+    transfers.take(limits::NAMES_LISTED_MAX)
 }
 
 /// Describes what the remaining moves away from a node are waiting for.
@@ -291,6 +309,9 @@ fn waits(
             }
             match (lead.members.get(&replica.id), lead.behind(replica.id)) {
                 (None, _) => waits.push(format!("{name}: node {node} gets a replica")),
+                (Some(ReplicaProgress { snapshot_percent: Some(percent), .. }), _) => {
+                    waits.push(format!("{name}: node {node} has {percent} % of the keys and ids"));
+                }
                 (Some(_), None) => waits.push(format!("{name}: node {node} begins")),
                 (Some(_), Some(entries))
                     if entries > node_core::cluster_report::CAUGHT_UP_ENTRIES =>

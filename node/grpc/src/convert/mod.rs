@@ -61,6 +61,7 @@ pub(super) fn read_key(request: v1::ReadKeyRequest) -> ApiResult<ReadKey> {
         partition: names::partition(&request.topic, request.partition)?,
         key: request.key,
         after_version: request.after_version,
+        backward: None,
         bytes_max: fetch_bytes(request.max_bytes),
         level: level(request.level, Some(request.max_lag_ms))?,
     })

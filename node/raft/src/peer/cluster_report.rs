@@ -48,6 +48,7 @@ fn write_leader(lead: &LeaderReport) -> pb::LeadSurvey {
         node: Bytes::from(member.node),
         voter: member.voter,
         matched_index: member.matched,
+        snapshot_percent: member.snapshot_percent,
     });
     pb::LeadSurvey { term: lead.term, last_index: lead.last_index, members: members.collect() }
 }
@@ -90,9 +91,10 @@ fn read_leader(lead: &pb::LeadSurvey) -> Option<LeaderReport> {
         .map(|member| {
             let node = node_of(&member.node)?;
             let matched = member.matched_index;
+            let snapshot_percent = member.snapshot_percent;
             Some((
                 ReplicaId(member.replica),
-                ReplicaProgress { node, voter: member.voter, matched },
+                ReplicaProgress { node, voter: member.voter, matched, snapshot_percent },
             ))
         })
         .collect();
@@ -110,7 +112,8 @@ mod tests {
     #[test]
     fn a_report_survives_a_round_trip() {
         let node = NodeUuid(Uuid::from_u128(7));
-        let member = ReplicaProgress { node, voter: true, matched: None };
+        let member =
+            ReplicaProgress { node, voter: true, matched: None, snapshot_percent: Some(7) };
         let lead =
             LeaderReport { term: 3, last_index: 9, members: [(ReplicaId(4), member)].into() };
         let replica = ReplicaReport {

@@ -104,7 +104,9 @@ fn replica_report(replica: &Replica) -> ReplicaReport {
         let status = replica.raft().status();
         let members = status.members.iter().map(|(id, node)| {
             let matched = status.matched.get(id).copied().flatten();
-            (*id, ReplicaProgress { node: *node, voter: status.voters.contains(id), matched })
+            let snapshot_percent = replica.raft().snapshot_percent(*id);
+            let voter = status.voters.contains(id);
+            (*id, ReplicaProgress { node: *node, voter, matched, snapshot_percent })
         });
         LeaderReport {
             term: status.term,

@@ -93,7 +93,8 @@ impl ClusterNode {
     /// Reopens replicas whose Raft instance stopped, for example on an unreadable entry.
     pub(super) async fn reopen_stopped_replicas(self: &Arc<Self>) {
         for replica in self.registry.all() {
-            let stopped = replica.raft().summary().role == Role::Stopped;
+            let stopped = replica.raft().summary().role == Role::Stopped
+                || replica.raft().log().damaged_row().is_some();
             if !stopped || self.node_ctx.writer.failure().is_some() {
                 continue;
             }
@@ -282,10 +283,9 @@ impl ClusterNode {
 /// The attempt history for reopening a stopped replica. A replica that stopped soon after opening
 /// keeps its count of attempts.
 fn attempts_after_stop(replica: &Replica) -> FailedAttempts {
-    let failure = match replica.raft().log().unrepaired() {
-        Some(damaged) => OpenError::Damaged(damaged),
-        None => std::io::Error::other("it has ended by itself").into(),
-    };
+    let log = replica.raft().log();
+    let damaged = log.unrepaired().map(OpenError::from).or(log.damaged_row().map(OpenError::from));
+    let failure = damaged.unwrap_or_else(|| std::io::Error::other("it has ended by itself").into());
     let lasted = replica.activity().age() >= limits::OPEN_STABLE_AFTER;
     // At least 1, so that the next attempt repairs: without repair it would stop again.
     let attempts = if lasted { 1 } else { replica.attempts().max(1) };

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use node_core::cause::Cause;
+use node_core::features::FeatureLevel;
 use node_core::groups::GroupTable;
 use node_core::ids::{Generation, GroupId};
 use node_core::metadata::MetadataState;
@@ -227,6 +228,7 @@ impl Opener {
         let indexing = partition.clone();
         spawn_until(&closed, async move { indexing.index_events().await });
         let metadata = self.publish_metadata.subscribe();
+        spawn_until(&closed, backfill_keys(partition.clone(), metadata.clone()));
         spawn_until(&closed, find_misplaced_keys(partition.clone(), number, metadata));
         Ok(Replica {
             local_replica,
@@ -332,6 +334,16 @@ fn spawn_snapshotter<T: Send + 'static>(
     closed
 }
 
+async fn backfill_keys(
+    partition: Arc<Partition>,
+    mut metadata: watch::Receiver<Arc<MetadataState>>,
+) {
+    partition.keys_indexed().await;
+    if metadata.wait_for(|state| state.level() >= FeatureLevel::KEYS_ON_DISK).await.is_ok() {
+        Box::pin(partition.backfill_keys()).await;
+    }
+}
+
 /// A topic that indexes its keys never gains partitions, so the count is read only once.
 async fn find_misplaced_keys(
     partition: Arc<Partition>,
@@ -342,9 +354,7 @@ async fn find_misplaced_keys(
         let groups = &metadata.topics().get(&partition.topic)?.partitions;
         u32::try_from(groups.len()).ok().filter(|_| groups.contains(&partition.group()))
     };
-    if !partition.config().keys_indexed {
-        return;
-    }
+    partition.keys_indexed().await;
     let known =
         metadata.wait_for(|state| count_in(state).is_some()).await.map(|state| count_in(&state));
     if let Ok(Some(count)) = known {

@@ -8,6 +8,7 @@
 
 #[cfg(quipu_zoo)]
 mod planted;
+mod result;
 
 use std::sync::Arc;
 
@@ -16,18 +17,20 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use node_core::cause::Cause;
-use node_core::partition::{Append, AppendBatch, BatchIds, BatchKeys, BatchOutcome, Repeats};
+use node_core::partition::{Append, AppendBatch, BatchIds, BatchKeys, BatchOutcome};
 use node_core::time::{EntryTime, HybridClock};
 use node_core::zoo::{self, Bug};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
 
+pub use self::result::{AppendError, Appended};
+use self::result::{AppendResult, append_result};
 use super::entry_builder::EntryBuilder;
 use super::index::OffsetIndex;
 use super::machine::PartitionShared;
 use super::{Partition, PartitionContext};
 use crate::liveness::GroupActivity;
-use node_raft::{Applied, GroupLog, RaftGroup, RaftGroupError, ReplicaAddr, Role};
+use node_raft::{Applied, GroupLog, RaftGroup, Role};
 use node_runtime::limits;
 
 /// One batch to append.
@@ -45,6 +48,8 @@ pub struct NewAppend {
     pub any_sequence: bool,
     /// Marks the batch in the log as having validated records.
     pub validated: bool,
+    /// Moves the partition's keys and ids to disk, if they are not there yet.
+    pub on_disk: bool,
     /// Replace the records' timestamps with the entry's time (Kafka's LogAppendTime).
     pub log_append_time: bool,
 }
@@ -60,70 +65,11 @@ impl NewAppend {
             deadline,
             any_sequence: false,
             validated: false,
+            on_disk: false,
             log_append_time: false,
         }
     }
 }
-
-/// The result of a successful append.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Appended {
-    /// `None` for a retry so old that its offset is forgotten, or if the records' offsets are not
-    /// contiguous.
-    pub base_offset: Option<u64>,
-    pub duplicate: bool,
-    pub leader_epoch: u64,
-    pub entry_time_ms: u64,
-    /// Empty unless some of the batch's event ids were appended before.
-    pub repeats: Repeats,
-}
-
-/// Why a batch was not appended, or why its outcome is unknown.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum AppendError {
-    #[error("this node does not lead the partition")]
-    NotLeader { leader: Option<ReplicaAddr> },
-    #[error("the leader has lost touch with the majority")]
-    NoQuorum,
-    #[error("leadership was lost while the append was under way")]
-    LeadershipLost,
-    #[error("no answer from a majority in time")]
-    TimedOut,
-    #[error("too many bytes of appends wait on this node")]
-    Overloaded,
-    #[error("a disk of the partition is nearly full")]
-    DiskFull,
-    #[error("the end offset is {end_offset}, not the expected one")]
-    Conflict { end_offset: u64 },
-    #[error("expected version {index} is not the key's: that is {version}")]
-    VersionConflict { index: u32, version: u64 },
-    #[error("the partition has as many keys as it may")]
-    TooManyKeys,
-    #[error("a newer session of this producer has epoch {epoch_current}")]
-    Fenced { epoch_current: u16 },
-    #[error("a sequence is missing; {sequence_expected} is the next that will be taken")]
-    OutOfOrder { sequence_expected: u32 },
-    #[error("the producer is not known here and does not start at sequence 0")]
-    UnknownProducer,
-    #[error("the batch is malformed")]
-    Malformed,
-    #[error("this replica has stopped: {0}")]
-    Stopped(#[source] Cause),
-}
-
-impl From<RaftGroupError> for AppendError {
-    fn from(failure: RaftGroupError) -> Self {
-        match failure {
-            RaftGroupError::NotLeader { leader } => Self::NotLeader { leader },
-            RaftGroupError::NoQuorum => Self::NoQuorum,
-            RaftGroupError::Busy => Self::Overloaded,
-            RaftGroupError::OutcomeUnknown => Self::LeadershipLost,
-            RaftGroupError::Stopped(why) => Self::Stopped(why),
-        }
-    }
-}
-
-type AppendResult = Result<Appended, AppendError>;
 
 struct QueuedAppend {
     append: AppendBatch,
@@ -173,10 +119,21 @@ impl Partition {
             deadline,
             any_sequence,
             validated,
+            on_disk,
             log_append_time,
         } = append;
-        let append =
-            AppendBatch { expect_end_offset, bytes: batch, keys, ids, any_sequence, validated };
+        let append = AppendBatch {
+            expect_end_offset,
+            bytes: batch,
+            keys,
+            ids,
+            any_sequence,
+            validated,
+            on_disk,
+        };
+        if !append.fits_an_entry() {
+            return Err(AppendError::TooLarge);
+        }
         if self.raft.summary().role != Role::Leader && !self.raft.is_handing_over() {
             return Err(AppendError::NotLeader { leader: self.raft.status().leader });
         }
@@ -184,6 +141,10 @@ impl Partition {
             && self.context.linearizer.liveness.disk_low(self.raft.status().members.into_values())
         {
             return Err(AppendError::DiskFull);
+        }
+        if append.keys.is_some() {
+            let resumed = tokio::time::timeout_at(deadline, self.append_pause.read()).await;
+            drop(resumed.map_err(|_| AppendError::Overloaded)?);
         }
         // Cap the permits, so that the largest batch fits the smallest allowed budget.
         let bytes = u64::try_from(append.entry_bytes()).unwrap_or(u64::MAX);
@@ -273,7 +234,13 @@ impl Worker {
                         next_role_check = Instant::now() + limits::LEADERSHIP_CHECK_INTERVAL;
                     }
                     let bytes = waiting.append.entry_bytes();
-                    pending.push(waiting, bytes);
+                    // A topic can get `keys=indexed` between two appends.
+                    let is_keyed = |queued: &QueuedAppend| queued.append.keys.is_some();
+                    if pending.first().is_some_and(|first| is_keyed(first) != is_keyed(&waiting)) {
+                        pending.push_apart(waiting, bytes);
+                    } else {
+                        pending.push(waiting, bytes);
+                    }
                 }
                 // Apply backpressure from a slow disk here, BEFORE the appends reach Raft's core,
                 // where votes and heartbeats would queue behind them. A failed disk lets them pass,
@@ -400,34 +367,6 @@ fn time_in(index: &OffsetIndex, outcomes: &[BatchOutcome]) -> Option<EntryTime> 
     })?;
     // The entry was just applied, so its index record is in memory.
     index.recent_at(base_offset).map(|record| record.time)
-}
-
-fn append_result(outcome: BatchOutcome, leader_epoch: u64, entry_time_ms: u64) -> AppendResult {
-    let appended = |base_offset, duplicate, repeats| {
-        Ok(Appended { base_offset, duplicate, leader_epoch, entry_time_ms, repeats })
-    };
-    match outcome {
-        BatchOutcome::Appended { base_offset } => {
-            appended(Some(base_offset), false, Repeats::default())
-        }
-        BatchOutcome::Repeated(repeats) => {
-            appended(repeats.base_offset(), repeats.are_all(), repeats)
-        }
-        BatchOutcome::Duplicate { base_offset } => appended(base_offset, true, Repeats::default()),
-        BatchOutcome::Conflict { end_offset } => Err(AppendError::Conflict { end_offset }),
-        BatchOutcome::VersionConflict { index, version } => {
-            Err(AppendError::VersionConflict { index, version })
-        }
-        BatchOutcome::TooManyKeys => Err(AppendError::TooManyKeys),
-        BatchOutcome::Fenced { epoch_current } => {
-            Err(AppendError::Fenced { epoch_current: epoch_current.0 })
-        }
-        BatchOutcome::OutOfOrder { sequence_expected } => {
-            Err(AppendError::OutOfOrder { sequence_expected })
-        }
-        BatchOutcome::UnknownProducer => Err(AppendError::UnknownProducer),
-        BatchOutcome::Malformed => Err(AppendError::Malformed),
-    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Read consistency levels, and the barrier that a read passes first: none, a staleness bound, or
 //! the read index.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -36,6 +37,8 @@ pub enum ReadError {
     Fault(#[from] BatchReadError),
     #[error("the records of the key up to version {version} are gone")]
     KeyGone { version: u64 },
+    #[error("the keys of offsets {offsets:?} are not indexed yet")]
+    KeyIndexBehind { offsets: Range<u64> },
     #[error("the record at offset {offset} can't be taken out of its batch: {reason}")]
     NotCopied {
         offset: u64,

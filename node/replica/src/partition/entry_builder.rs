@@ -14,7 +14,7 @@ use node_runtime::limits;
 pub(super) struct EntryBuilder<W> {
     waiting: Vec<W>,
     bytes: usize,
-    /// An append that would make this entry too large, and starts the following one.
+    /// An append that does not fit into this entry, and starts the following one.
     next: Option<(W, usize)>,
 }
 
@@ -32,6 +32,15 @@ impl<W> EntryBuilder<W> {
             self.bytes += bytes;
             self.waiting.push(waiting);
         }
+    }
+
+    /// Adds an append that must not share an entry with those before it.
+    pub(super) fn push_apart(&mut self, waiting: W, bytes: usize) {
+        self.next = Some((waiting, bytes));
+    }
+
+    pub(super) fn first(&self) -> Option<&W> {
+        self.waiting.first()
     }
 
     pub(super) fn is_empty(&self) -> bool {

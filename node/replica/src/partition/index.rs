@@ -22,11 +22,6 @@ use node_storage::{Engine, KeyRange, ScanLimit, Space, StorageError, keys, row};
 pub enum IndexError {
     #[error("the index of {group} is damaged at {at}")]
     Damaged { group: GroupId, at: u64 },
-    #[error("what {group} knows of a key is damaged")]
-    DamagedKey { group: GroupId },
-    /// Returned only by lookups that are restricted to memory.
-    #[error("it is not in memory")]
-    NotInMemory,
     #[error(transparent)]
     Storage(#[from] StorageError),
 }

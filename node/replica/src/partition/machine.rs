@@ -4,6 +4,8 @@
 //! Not here: Raft itself. `node-raft` passes in the entries in order, and writes the rows
 //! that `take_rows` returns.
 
+mod in_memory;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -12,9 +14,8 @@ use bytes::Bytes;
 use node_core::ids::{GroupId, ProducerId};
 use node_core::partition::retention::CheckpointClock;
 use node_core::partition::{
-    Applied as Effects, ChainHash, CheckpointLimits, CheckpointSummary, KeyHash, KeyTable,
-    LogCommand, LogStartMoved, Membership, PartitionState, checkpoint_with_ids,
-    checkpoint_with_keys, checkpoint_without_keys,
+    Applied as Effects, ChainHash, CheckpointLimits, CheckpointSummary, LogCommand, LogStartMoved,
+    Membership, PartitionState, checkpoint_without_keys,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -23,10 +24,12 @@ use tokio::sync::{Notify, watch};
 
 use super::events::EventIndex;
 use super::index::OffsetIndex;
-use super::key_heads::KeyHeads;
-use node_raft::{Applied, AppliedRows, StateMachine, StateSnapshot};
+use super::key_store::{KeyStore, RowWriter};
+use super::pages::{KeyPages, PagedCheckpoint};
+use node_raft::{Applied, AppliedRows, SnapshotPages, StateMachine, StateSnapshot};
 use node_runtime::limits;
-use node_storage::{Engine, ScanLimit, Space, WriteBatch, keys, row};
+use node_storage::keys::KeyKind;
+use node_storage::{Engine, Space, WriteBatch, keys, row};
 
 /// The applied state of a partition replica, as published to readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +43,9 @@ pub struct PartitionView {
     pub chain_hash: ChainHash,
     pub bytes_kept: u64,
     pub producers: usize,
+    /// The keys of all records below this offset are indexed.
+    pub keys_end: u64,
+    /// The sizes of the tables in memory, which are limited; 0 once they are on disk.
     pub keys: usize,
     pub(crate) event_ids: usize,
     pub(crate) time_last: EntryTime,
@@ -53,13 +59,15 @@ pub struct PartitionView {
 pub struct PartitionShared {
     pub index: Arc<OffsetIndex>,
     /// Empty where the topic does not index its keys.
-    pub keys: Arc<KeyHeads>,
+    pub keys: KeyStore,
     /// Empty where the topic does not index its events.
     pub events: EventIndex,
     pub view: watch::Sender<PartitionView>,
     /// Signalled when the log start moves, so that openraft adopts the checkpoint there as its
     /// snapshot.
     pub(crate) start_moved: Notify,
+    /// Signalled while there are records whose keys are not indexed.
+    pub(crate) keys_behind: Notify,
 }
 
 /// The state machine of one partition replica.
@@ -80,7 +88,6 @@ pub struct PartitionMachine {
 struct Changed {
     batch: WriteBatch,
     producers: BTreeSet<ProducerId>,
-    keys: BTreeSet<KeyHash>,
     checkpoint_list: bool,
     any: bool,
     start_moved: bool,
@@ -91,7 +98,7 @@ struct Unpublished {
     start_moved: bool,
 }
 
-fn invalid_data(what: impl ToString) -> io::Error {
+pub(super) fn invalid_data(what: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.to_string())
 }
 
@@ -115,19 +122,19 @@ impl PartitionMachine {
                     row::list(&*engine, &keys::producers(group)).map_err(io::Error::other)?;
                 let mut state = PartitionState::restore(head, checkpoint_list, producers)
                     .map_err(invalid_data)?;
-                let record_keys =
-                    row::list(&*engine, &keys::record_keys(group)).map_err(io::Error::other)?;
-                state.restore_keys(record_keys).map_err(invalid_data)?;
-                restore_ids(&mut state, group, &*engine)?;
+                if state.disk_tables().is_none() {
+                    in_memory::restore(&mut state, group, &*engine)?;
+                }
                 state
             }
         };
         let shared = Arc::new(PartitionShared {
             index: Arc::new(OffsetIndex::new(group, engine.clone())),
-            keys: Arc::new(KeyHeads::new(group, engine.clone())),
+            keys: KeyStore::open(group, engine.clone()).map_err(io::Error::other)?,
             events: EventIndex::new(group, engine.clone()),
             view: watch::Sender::new(view_of(&state)),
             start_moved: Notify::new(),
+            keys_behind: Notify::new(),
         });
         shared.index.stored(state.next_offset());
         let changed = Changed { checkpoint_list: state.applied().is_none(), ..Changed::default() };
@@ -149,7 +156,7 @@ impl PartitionMachine {
         &self.state
     }
 
-    fn record_effects(&mut self, applied: Effects) {
+    fn record_effects(&mut self, index: u64, applied: Effects) {
         let group = self.group;
         let changed = &mut self.changed;
         changed.any = true;
@@ -158,14 +165,21 @@ impl PartitionMachine {
             row::put(&mut changed.batch, keys::index(group, record.base_offset), &record.encode());
             self.shared.index.push(record);
         }
-        for key in &applied.keys_changed {
-            let head = self.state.keys().get(*key).expect("it has just changed");
-            self.shared.keys.push(*key, head);
+        let mut writer = RowWriter { store: &self.shared.keys, batch: &mut changed.batch, index };
+        // Readers follow pointers from a head, so the pointers come BEFORE it.
+        writer.put_pointers(&applied.pointer_rows);
+        writer.put_heads(&applied.keys_changed);
+        writer.put_ids(&self.state, &applied.id_rows);
+        if !applied.keys_replaced.is_empty() {
+            row::put(
+                &mut changed.batch,
+                keys::key_undo(group, index),
+                &applied.keys_replaced.encode(),
+            );
         }
         for ids in applied.id_rows {
             row::put(&mut changed.batch, keys::event_ids(group, ids.base_offset), &ids.encode());
         }
-        changed.keys.extend(applied.keys_changed);
         changed.producers.extend(applied.producers_changed);
         for gone in applied.producers_removed {
             changed.producers.remove(&gone);
@@ -174,6 +188,11 @@ impl PartitionMachine {
         if let Some(checkpoint) = applied.checkpoint {
             let key = keys::checkpoint(group, checkpoint.summary.position.index);
             row::put(&mut changed.batch, key, &checkpoint.state_bytes);
+            // Only here, because a short window would otherwise delete a range with every entry.
+            if let Some(ids) = self.state.disk_tables().and_then(|tables| tables.ids) {
+                let expired = keys::numbered(KeyKind::EventId, group, 0..ids.older);
+                changed.batch.delete_range(Space::State, expired);
+            }
             if !checkpoint.keys_changed.is_empty() {
                 let key = keys::checkpoint_keys(group, checkpoint.summary.position.index);
                 row::put(&mut changed.batch, key, &checkpoint.keys_changed.encode());
@@ -185,35 +204,16 @@ impl PartitionMachine {
         if let Some(LogStartMoved { to, .. }) = applied.log_start_moved {
             let last = to - u64::from(!zoo::is(Bug::IndexCutTooFar));
             changed.batch.delete_range(Space::State, keys::indexes_through(group, last));
+            if self.state.disk_tables().is_some() {
+                let pointers = keys::numbered(KeyKind::BackPointers, group, 0..to);
+                changed.batch.delete_range(Space::State, pointers);
+            }
             changed.start_moved = true;
         }
     }
 
-    /// The key table at the log start checkpoint: the table at the previous start plus the changes
-    /// of each checkpoint since. The result replaces both in the store, so no change is merged
-    /// twice.
-    fn start_keys(&self, start: CheckpointSummary, rows: &mut WriteBatch) -> io::Result<KeyTable> {
-        let key = keys::start_keys(self.group);
-        let before = row::get(&*self.engine, &key).map_err(io::Error::other)?;
-        let before = before.map(KeyTable::decode).transpose().map_err(invalid_data)?;
-        let mut table = before.unwrap_or_default();
-        let passed = keys::checkpoint_keys_through(self.group, start.position.index);
-        let mut rest = passed.clone();
-        loop {
-            let limit = ScanLimit::items(limits::CHECKPOINT_KEYS_SCANNED_MAX);
-            let changes = self.engine.scan(Space::State, &rest, limit).map_err(io::Error::other)?;
-            let Some((last, _)) = changes.last() else { break };
-            rest.start = keys::after(last);
-            for (key, value) in changes {
-                let changed = row::open(&key, value).map_err(io::Error::other)?;
-                table.absorb(KeyTable::decode(changed).map_err(invalid_data)?);
-            }
-        }
-        if rest != passed {
-            row::put(rows, key, &table.encode());
-            rows.delete_range(Space::State, passed);
-        }
-        Ok(table)
+    fn key_pages(&self) -> KeyPages {
+        KeyPages { group: self.group, engine: self.engine.clone() }
     }
 }
 
@@ -241,25 +241,48 @@ impl StateMachine for PartitionMachine {
     }
 
     fn apply_command(&mut self, at: RaftPosition, command: Bytes) -> io::Result<Applied> {
-        match LogCommand::decode(command).map_err(invalid_data)? {
+        let decoded = LogCommand::decode(command.clone()).map_err(invalid_data)?;
+        let store = &self.shared.keys;
+        if LogCommand::needs_disk_tables(&command) {
+            let ids = self.state.move_to_disk();
+            let mut writer = RowWriter { store, batch: &mut self.changed.batch, index: at.index };
+            writer.put_ids(&self.state, &ids);
+        }
+        match decoded {
             LogCommand::Append(append) => {
-                let mut effects = self.state.apply_append(at, &append);
+                let loaded = store.load(&self.state, &append).map_err(io::Error::other)?;
+                let mut effects = self.state.apply_loaded(at, &append, loaded);
                 let outcomes = std::mem::take(&mut effects.outcomes);
-                self.record_effects(effects);
+                self.record_effects(at.index, effects);
                 Ok(Applied::Batches(outcomes))
             }
             LogCommand::AdvanceStart(advance) => {
                 let effects = self.state.apply_advance_start(at, &advance);
                 let moved = effects.log_start_moved.is_some();
-                self.record_effects(effects);
+                self.record_effects(at.index, effects);
                 Ok(Applied::StartAdvanced(moved))
+            }
+            LogCommand::IndexKeys(index) => {
+                let loaded = store.load_keys(index.keys.iter().flatten().copied());
+                let effects =
+                    self.state.apply_index_keys(at, &index, loaded.map_err(io::Error::other)?);
+                self.record_effects(at.index, effects);
+                Ok(Applied::Nothing)
             }
             LogCommand::Trim(trim) => {
                 let effects = self.state.apply_trim(at, &trim);
-                self.record_effects(effects);
+                self.record_effects(at.index, effects);
                 Ok(Applied::Trimmed(self.state.log_start()))
             }
         }
+    }
+
+    fn reads_store(&self, command: &[u8]) -> bool {
+        self.state.disk_tables().is_some() || LogCommand::needs_disk_tables(command)
+    }
+
+    fn must_write_rows(&self) -> bool {
+        self.shared.keys.queued_count() >= limits::KEY_ROWS_QUEUED_MAX
     }
 
     fn take_rows(&mut self) -> Option<AppliedRows> {
@@ -271,11 +294,6 @@ impl StateMachine for PartitionMachine {
         for id in changed.producers {
             if let Some(producer) = self.state.encode_producer(id) {
                 row::put(&mut rows, keys::producer(self.group, id), &producer);
-            }
-        }
-        for key in changed.keys {
-            if let Some(head) = self.state.encode_key(key) {
-                row::put(&mut rows, keys::record_key(self.group, key), &head);
             }
         }
         if changed.checkpoint_list {
@@ -293,9 +311,10 @@ impl StateMachine for PartitionMachine {
         self.unpublished = Some(Unpublished { start_moved: changed.start_moved });
         let shared = self.shared.clone();
         let end = self.state.next_offset();
+        let index = self.state.applied().map_or(0, |applied| applied.index);
         let stored = move || {
             shared.index.stored(end);
-            shared.keys.stored(end);
+            shared.keys.stored(index);
         };
         Some(AppliedRows { rows, stored: Box::new(stored) })
     }
@@ -303,6 +322,9 @@ impl StateMachine for PartitionMachine {
     fn publish(&mut self) {
         let Some(Unpublished { start_moved }) = self.unpublished.take() else { return };
         self.shared.view.send_replace(view_of(&self.state));
+        if self.state.keys_end() < self.state.next_offset() {
+            self.shared.keys_behind.notify_one();
+        }
         if start_moved {
             self.shared.start_moved.notify_one();
         }
@@ -317,22 +339,16 @@ impl StateMachine for PartitionMachine {
         };
         let state_bytes =
             row::get(&*self.engine, &key).map_err(io::Error::other)?.ok_or_else(missing)?;
-        let mut state =
-            PartitionState::from_checkpoint(state_bytes.clone()).map_err(invalid_data)?;
+        let state = PartitionState::from_checkpoint(state_bytes.clone()).map_err(invalid_data)?;
         let mut rows = WriteBatch::new();
-        let forgotten = keys::event_ids_within(self.group, 0..state.ids_missing().start);
-        rows.delete_range(Space::State, forgotten);
-        let ids = restore_ids(&mut state, self.group, &*self.engine)?;
-        let record_keys = if self.state.keys().is_empty() {
-            KeyTable::default()
-        } else {
-            self.start_keys(checkpoint, &mut rows)?
+        let membership = state.membership().cloned();
+        let data = match PagedCheckpoint::of(&state) {
+            Some(start) => {
+                self.key_pages().delete_before(start, &mut rows).map(|()| state_bytes)?
+            }
+            None => self.with_tables(state, state_bytes, &mut rows)?,
         };
-        let snapshot = StateSnapshot {
-            at: Some(checkpoint.position),
-            membership: state.membership().cloned(),
-            data: checkpoint_with_ids(checkpoint_with_keys(state_bytes, &record_keys), &ids),
-        };
+        let snapshot = StateSnapshot { at: Some(checkpoint.position), membership, data };
         Ok(Some((snapshot, rows)))
     }
 
@@ -362,19 +378,11 @@ impl StateMachine for PartitionMachine {
             keys::checkpoint(group, checkpoint.position.index),
             &state_without_keys,
         );
-        // Without keys, write no row that an older build would not know.
         batch.delete(Space::State, keys::start_keys(group));
-        if !state.keys().is_empty() {
-            row::put(&mut batch, keys::start_keys(group), &state.keys().encode());
-        }
-        for key in state.keys().keys() {
-            if let Some(head) = state.encode_key(key) {
-                row::put(&mut batch, keys::record_key(group, key), &head);
-            }
-        }
-        batch.delete_range(Space::State, keys::event_ids_within(group, 0..state.ids_missing().end));
-        for ids in state.id_rows() {
-            row::put(&mut batch, keys::event_ids(group, ids.base_offset), &ids.encode());
+        let paged = PagedCheckpoint::of(&state);
+        match paged {
+            Some(paged) => self.key_pages().install(paged, &mut batch)?,
+            None => in_memory::install(&state, group, &mut batch),
         }
         for id in state.producer_ids() {
             if let Some(producer) = state.encode_producer(id) {
@@ -387,24 +395,13 @@ impl StateMachine for PartitionMachine {
         self.changed = Changed::default();
         self.unpublished = Some(Unpublished { start_moved: false });
         self.shared.index.clear();
-        self.shared.keys.clear();
+        self.shared.keys.reset(paged.map(|paged| paged.index));
         Ok(batch)
     }
-}
 
-/// Loads the event ids that `state` remembers from the store, and returns their rows.
-fn restore_ids(
-    state: &mut PartitionState,
-    group: GroupId,
-    engine: &dyn Engine,
-) -> io::Result<Vec<Bytes>> {
-    let missing = keys::event_ids_within(group, state.ids_missing());
-    if missing.is_empty() {
-        return Ok(Vec::new());
+    fn pages(&self) -> Option<Arc<dyn SnapshotPages>> {
+        Some(Arc::new(self.key_pages()))
     }
-    let rows = row::list(engine, &missing).map_err(io::Error::other)?;
-    state.restore_ids(&rows).map_err(invalid_data)?;
-    Ok(rows)
 }
 
 fn view_of(state: &PartitionState) -> PartitionView {
@@ -416,6 +413,7 @@ fn view_of(state: &PartitionState) -> PartitionView {
         bytes_kept: state.bytes_kept(),
         producers: state.producer_count(),
         keys: state.keys().len(),
+        keys_end: state.keys_end(),
         event_ids: state.event_id_count(),
         time_last: state.time_last(),
         checkpoints: state.checkpoints_shared(),

@@ -3,7 +3,9 @@
 //! - `append`, `entry_builder`: combine queued appends into Raft entries.
 //! - `barrier`: read consistency levels; `fetch`: reads with long polling.
 //! - `read`, `index`: offset → entry → batches.
-//! - `read_key`, `key_heads`: the records of one key, if the topic indexes its keys.
+//! - `read_key`, `list_keys`, `back_pointers`: reads of a topic that indexes its keys.
+//! - `key_store`: the rows of keys and ids; `pages` sends them to a new replica; `backfill` adds
+//!   the keys of older records.
 //! - `select`: filtered reads; `events`: the index of event ids and links.
 //! - `decode`, `scan`: decompress and parse batches on blocking threads.
 //! - `misplaced`: detects keys that belong to another partition.
@@ -14,16 +16,20 @@
 //! - `retention`: deletes records by age and size; `trim`: deletes them on request.
 
 mod append;
+mod back_pointers;
+mod backfill;
 mod barrier;
 pub mod decode;
 mod entry_builder;
 mod events;
 mod fetch;
 mod index;
-mod key_heads;
+mod key_store;
+mod list_keys;
 mod machine;
 mod memory;
 mod misplaced;
+mod pages;
 mod producers;
 mod read;
 mod read_key;
@@ -41,16 +47,18 @@ use node_core::ids::{GroupId, ReplicaId, TopicName};
 use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{RwLock, Semaphore, watch};
 
 pub use append::{AppendError, Appended, Appender, NewAppend, Ticket};
+pub use back_pointers::RecordRef;
 pub use barrier::{Level, ReadError};
 pub use events::{FindQuery, Found};
 pub use fetch::{FetchQuery, Fetched, OffsetPosition, OffsetQuery, OffsetsFound};
+pub use list_keys::{KeyList, KeyListCursor, KeyListQuery};
 pub use machine::{PartitionMachine, PartitionShared, PartitionView};
 pub use memory::{ReadMemory, Reservation};
 pub use read::{BatchReadError, BatchReader};
-pub use read_key::{KeyQuery, KeyRead};
+pub use read_key::{Backward, KeyQuery, KeyRead};
 pub use select::{Picked, Selected};
 pub use trim::TrimError;
 
@@ -78,6 +86,8 @@ pub struct Partition {
     shared: Arc<PartitionShared>,
     reader: BatchReader,
     appender: Appender,
+    /// Appends wait while `backfill` holds this.
+    append_pause: RwLock<()>,
     config: watch::Sender<TopicConfig>,
     ages: retention::Ages,
     known_times: Mutex<time_search::KnownTimes>,
@@ -115,6 +125,7 @@ impl Partition {
             shared,
             reader,
             appender,
+            append_pause: RwLock::default(),
             config,
             ages,
             misplaced,

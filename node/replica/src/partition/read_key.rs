@@ -5,12 +5,11 @@
 //! thousands of others. The original checksums are verified before a record is copied.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use node_core::cause::Cause;
-use node_core::partition::{IndexRecord, KeyHash, KeyHead, SKIP_POINT_VERSIONS};
+use node_core::partition::KeyHash;
 use node_core::zoo::{self, Bug};
 use quipu_batch::{
     BATCH_BYTES_MAX, BatchBuilder, BatchError, BatchHeader, Compression, PushError, RecordView,
@@ -19,8 +18,8 @@ use quipu_batch::{
 use tokio::time::Instant;
 
 use super::Partition;
+use super::back_pointers::{BackPointers, RecordRef};
 use super::barrier::{Level, ReadError};
-use super::index::{IndexError, OffsetIndex};
 use super::machine::{PartitionShared, PartitionView};
 use super::memory::Reservation;
 use super::read::BatchReadError;
@@ -34,10 +33,24 @@ pub struct KeyQuery {
     pub key: Bytes,
     /// Return only records with a greater version.
     pub after_version: u64,
+    /// Return the newest of those records instead of the oldest.
+    pub backward: Option<Backward>,
     /// The size limit, which a single record may exceed.
     pub bytes_max: usize,
     pub level: Level,
     pub deadline: Instant,
+    /// The feature level lets a topic get its index later. Otherwise a partition without keys has
+    /// only keyless records.
+    pub may_be_building: bool,
+}
+
+/// One page of a read from the newest record to the oldest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Backward {
+    /// The oldest record of the page before.
+    pub before: Option<RecordRef>,
+    /// At least one; capped at [`limits::KEY_RECORDS_MAX`].
+    pub records_max: usize,
 }
 
 /// The result of a read by key.
@@ -47,6 +60,8 @@ pub struct KeyRead {
     pub record_set: Bytes,
     /// The offset of each record.
     pub offsets: Vec<u64>,
+    /// The version before that of the first record.
+    pub after_version: u64,
     /// The key's current version on this replica.
     pub version: u64,
     pub log_start: u64,
@@ -69,13 +84,6 @@ pub enum KeyReadError {
     Read(#[from] BatchReadError),
 }
 
-/// The version and offset of one record of a key.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct RecordRef {
-    version: u64,
-    offset: u64,
-}
-
 impl Partition {
     /// Reads the records of one key, in the order of their versions and without a gap.
     pub async fn read_key(
@@ -87,9 +95,16 @@ impl Partition {
         let staleness = self.barrier(query.level, query.deadline).await?;
         loop {
             // Take the view BEFORE the key lookup, so that the lookup covers all of it.
-            let view = early.take().unwrap_or_else(|| self.view());
+            let view = self.view_for_keys(query.may_be_building, query.deadline).await?;
+            let view = early.take().unwrap_or(view);
+            let PartitionView { log_start, high_watermark, .. } = view;
+            if let Some(Backward { before: Some(RecordRef { offset, .. }), .. }) = query.backward
+                && offset >= high_watermark
+            {
+                return Err(ReadError::OutOfRange { offset, log_start, high_watermark });
+            }
             let read = self.read_key_in(&view, &query, memory).await;
-            memory.resize(read.as_ref().map_or(0, |(.., record_set)| record_set.len()));
+            memory.resize(read.as_ref().map_or(0, |read| read.record_set.len()));
             if let Err(KeyReadError::Read(_)) = &read
                 && self.view().log_start != view.log_start
                 && Instant::now() < query.deadline
@@ -97,17 +112,23 @@ impl Partition {
                 // Retention deleted a record after the lookup.
                 continue;
             }
-            let (version, offsets, record_set) = read?;
-            let PartitionView { log_start, high_watermark, .. } = view;
-            return Ok(KeyRead {
-                record_set,
-                offsets,
-                version,
-                log_start,
-                high_watermark,
-                staleness,
-            });
+            return Ok(KeyRead { staleness, ..read? });
         }
+    }
+
+    /// A view in which the keys of all records are indexed.
+    pub(super) async fn view_for_keys(
+        &self,
+        may_be_building: bool,
+        deadline: Instant,
+    ) -> Result<PartitionView, ReadError> {
+        if !may_be_building {
+            return Ok(self.view());
+        }
+        self.wait_for_key_index(deadline).await;
+        let view = self.view();
+        let offsets = view.keys_end..view.high_watermark;
+        if offsets.is_empty() { Ok(view) } else { Err(ReadError::KeyIndexBehind { offsets }) }
     }
 
     async fn read_key_in(
@@ -115,21 +136,46 @@ impl Partition {
         view: &PartitionView,
         query: &KeyQuery,
         memory: &mut Reservation,
-    ) -> Result<(u64, Vec<u64>, Bytes), KeyReadError> {
+    ) -> Result<KeyRead, KeyReadError> {
         let wanted = Wanted {
             key: KeyHash::of(&query.key),
             after_version: query.after_version,
+            backward: query.backward,
             log_start: view.log_start,
             end: view.high_watermark,
         };
-        let found = match wanted.find(&self.shared, Lookup::Memory) {
-            Err(KeyReadError::Read(BatchReadError::Index(IndexError::NotInMemory))) => {
-                let find = || wanted.find(&self.shared, Lookup::Store);
-                run_in_place(WorkClass::Client, find).await
+        let (version, mut record_refs) =
+            run_in_place(WorkClass::Client, || wanted.find(&self.shared)).await?;
+        loop {
+            let (offsets, record_set) = self.extract(query, &record_refs, memory).await?;
+            if query.backward.is_some() && offsets.len() < record_refs.len() && !offsets.is_empty()
+            {
+                // The page was full before its newest record, so try again without the older ones.
+                record_refs.truncate(offsets.len().min(record_refs.len() / 2));
+                memory.resize(0);
+                continue;
             }
-            found => found,
-        };
-        let (version, record_refs) = found?;
+            return Ok(KeyRead {
+                record_set,
+                offsets,
+                after_version: record_refs
+                    .last()
+                    .map_or(query.after_version, |oldest| oldest.version - 1),
+                version,
+                log_start: view.log_start,
+                high_watermark: view.high_watermark,
+                staleness: None,
+            });
+        }
+    }
+
+    /// Copies as many of the oldest records as fit into one batch, and returns their offsets too.
+    async fn extract(
+        &self,
+        query: &KeyQuery,
+        record_refs: &[RecordRef],
+        memory: &mut Reservation,
+    ) -> Result<(Vec<u64>, Bytes), KeyReadError> {
         let bytes_max = query.bytes_max.min(memory.allowance());
         let mut extractor = Extractor {
             key: query.key.clone(),
@@ -157,12 +203,12 @@ impl Partition {
             return Err(fault);
         }
         // `build` fails only for an empty batch or one with a producer.
-        Ok((version, extractor.offsets, extractor.builder.build(None).unwrap_or_default()))
+        Ok((extractor.offsets, extractor.builder.build(None).unwrap_or_default()))
     }
 
     /// Reads the batches that contain the first few of the sorted `offsets`. Empty if memory is
     /// short.
-    async fn batches_at(
+    pub(super) async fn batches_at(
         &self,
         offsets: &VecDeque<u64>,
         bytes_max: usize,
@@ -201,38 +247,22 @@ impl Partition {
 struct Wanted {
     key: KeyHash,
     after_version: u64,
+    backward: Option<Backward>,
     log_start: u64,
     end: u64,
 }
 
-/// Where a lookup may read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Lookup {
-    /// Only in memory; fails with `NotInMemory` otherwise.
-    Memory,
-    /// Also in the store, which may block on the disk.
-    Store,
-}
-
 impl Wanted {
     /// Returns the key's version and the records to read, newest first.
-    fn find(
-        self,
-        shared: &PartitionShared,
-        lookup: Lookup,
-    ) -> Result<(u64, Vec<RecordRef>), KeyReadError> {
-        let head = match lookup {
-            Lookup::Memory => shared.keys.recent(self.key).ok_or(IndexError::NotInMemory).map(Some),
-            Lookup::Store => shared.keys.get(self.key),
-        };
-        let mut pointers = BackPointers { index: &shared.index, lookup, record: None };
-        let newest = match head.map_err(BatchReadError::from)? {
-            Some(head) => pointers.newest(head, self.end)?,
-            None => None,
-        };
+    fn find(self, shared: &PartitionShared) -> Result<(u64, Vec<RecordRef>), KeyReadError> {
+        let mut pointers = BackPointers::of(shared);
+        let newest = pointers.newest(self.key, self.end)?;
         let Some((newest, skip_point)) = newest else { return Ok((0, Vec::new())) };
         if newest.version <= self.after_version {
             return Ok((newest.version, Vec::new()));
+        }
+        if let Some(backward) = self.backward {
+            return Ok((newest.version, self.find_backward(&mut pointers, newest, backward)?));
         }
         let is_kept = |record_ref: RecordRef| record_ref.offset >= self.log_start;
         if !is_kept(newest) {
@@ -254,98 +284,35 @@ impl Wanted {
         }
         Ok((newest.version, record_refs))
     }
-}
 
-/// Follows the back pointers between a key's records in the offset index.
-struct BackPointers<'a> {
-    index: &'a OffsetIndex,
-    lookup: Lookup,
-    /// The last index record used, cached because records of a key often share an entry.
-    record: Option<Arc<IndexRecord>>,
-}
-
-impl BackPointers<'_> {
-    fn record_at(&mut self, offset: u64) -> Result<Arc<IndexRecord>, BatchReadError> {
-        let holds = |record: &&Arc<IndexRecord>| {
-            (record.base_offset..record.next_offset()).contains(&offset)
-        };
-        if let Some(record) = self.record.as_ref().filter(holds) {
-            return Ok(record.clone());
-        }
-        let missing = || BatchReadError::Record { offset, reason: "the index does not have it" };
-        let record = match self.lookup {
-            Lookup::Memory => self.index.recent_at(offset).ok_or(IndexError::NotInMemory)?,
-            Lookup::Store => self.index.read_at(offset)?.ok_or_else(missing)?,
-        };
-        self.record = Some(record.clone());
-        Ok(record)
-    }
-
-    /// The key's previous record; `None` for its first.
-    fn before(&mut self, record_ref: RecordRef) -> Result<Option<RecordRef>, BatchReadError> {
-        let Some(version) = record_ref.version.checked_sub(1).filter(|version| *version > 0) else {
-            return Ok(None);
-        };
-        let offset = self.record_at(record_ref.offset)?.previous_of_key(record_ref.offset);
-        let reason = "nothing leads from it to the record of its key before it";
-        let cut = BatchReadError::Record { offset: record_ref.offset, reason };
-        Ok(Some(RecordRef { version, offset: offset.ok_or(cut)? }))
-    }
-
-    fn skip_point_before(
-        &mut self,
-        record_ref: RecordRef,
-    ) -> Result<Option<RecordRef>, BatchReadError> {
-        let offset = self.record_at(record_ref.offset)?.previous_skip_point(record_ref.offset);
-        let version = record_ref.version - SKIP_POINT_VERSIONS.min(record_ref.version);
-        Ok(offset.map(|offset| RecordRef { version, offset }))
-    }
-
-    /// The newest record of a key below `end`, and the newest skip point up to it. The head may be
-    /// ahead of the published view.
-    fn newest(
-        &mut self,
-        head: KeyHead,
-        end: u64,
-    ) -> Result<Option<(RecordRef, Option<RecordRef>)>, BatchReadError> {
-        let mut newest = Some(RecordRef { version: head.version, offset: head.offset_last });
-        while let Some(record_ref) = newest
-            && record_ref.offset >= end
-        {
-            newest = self.before(record_ref)?;
-        }
-        let Some(newest) = newest else { return Ok(None) };
-        let version = head.version - head.version % SKIP_POINT_VERSIONS;
-        let mut skip_point = head.skip_point_last.map(|offset| RecordRef { version, offset });
-        while let Some(record_ref) = skip_point
-            && record_ref.version > newest.version
-        {
-            skip_point = self.skip_point_before(record_ref)?;
-        }
-        Ok(Some((newest, skip_point)))
-    }
-
-    /// Walks back from `newest` to the oldest record that satisfies `is_wanted`: by skip points
-    /// first, then record by record.
-    fn lowest(
-        &mut self,
+    /// Stops at a deleted record, which is an error only if it would be the first of the page.
+    fn find_backward(
+        self,
+        pointers: &mut BackPointers<'_>,
         newest: RecordRef,
-        mut skip_point: Option<RecordRef>,
-        is_wanted: impl Fn(RecordRef) -> bool,
-    ) -> Result<RecordRef, BatchReadError> {
-        let mut lowest = newest;
-        while let Some(record_ref) = skip_point
-            && is_wanted(record_ref)
-        {
-            lowest = record_ref;
-            skip_point = self.skip_point_before(record_ref)?;
+        Backward { before, records_max }: Backward,
+    ) -> Result<Vec<RecordRef>, KeyReadError> {
+        let records_max = records_max.min(limits::KEY_RECORDS_MAX.try_into().unwrap_or(usize::MAX));
+        let mut next = match before {
+            None => Some(newest),
+            Some(before) if before.offset < self.log_start => {
+                return Err(KeyReadError::Gone { version: before.version });
+            }
+            Some(before) => pointers.before(before)?,
+        };
+        let mut record_refs = Vec::new();
+        while let Some(record_ref) = next.filter(|next| next.version > self.after_version) {
+            let is_gone = record_ref.offset < self.log_start;
+            if is_gone && record_refs.is_empty() {
+                return Err(KeyReadError::Gone { version: record_ref.version });
+            }
+            if is_gone || record_refs.len() == records_max {
+                break;
+            }
+            record_refs.push(record_ref);
+            next = pointers.before(record_ref)?;
         }
-        while let Some(record_ref) = self.before(lowest)?
-            && is_wanted(record_ref)
-        {
-            lowest = record_ref;
-        }
-        Ok(lowest)
+        Ok(record_refs)
     }
 }
 

@@ -49,6 +49,9 @@ impl Partition {
         if self.raft.summary().role != Role::Leader {
             return;
         }
+        // A full disk stops all appends, which is worse than a transfer that begins again.
+        let is_disk_low = self.context.linearizer.liveness.any_disk_low();
+        let purge_limit = self.raft.purge_limit().filter(|_| !is_disk_low).unwrap_or(u64::MAX);
         if !self.context.linearizer.liveness.clock_is_trusted() {
             tracing::warn!(group = %self.group(), "retention waits: the clocks disagree");
             return;
@@ -76,6 +79,9 @@ impl Partition {
                 }
                 None => return,
             };
+        let indexes = view.checkpoints.iter().map(|checkpoint| checkpoint.position.index);
+        let allowed = indexes.take_while(|index| *index <= purge_limit).last().unwrap_or(0);
+        let checkpoint_index = checkpoint_index.min(allowed);
         let time = self.stamp(now_ms).max(checkpoint_time.unwrap_or_default());
         self.activity.touch();
         let command = LogCommand::AdvanceStart(AdvanceStart { time, checkpoint_index }).encode();

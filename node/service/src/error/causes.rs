@@ -54,8 +54,13 @@ impl ApiError {
                 Self::new(ErrorCode::EndOffsetConflict, message).with(Detail::EndOffset(end_offset))
             }
             // Only a fallback: `append` knows the key, and builds this error with it.
-            AppendError::VersionConflict { version, .. } => {
+            AppendError::VersionConflict { version, .. }
+            | AppendError::RecordConflict { version, .. } => {
                 Self::version_conflict(what, &[], version)
+            }
+            AppendError::KeyIndexBehind { offsets } => Self::key_index_behind(what, &offsets),
+            AppendError::TooLarge => {
+                Self::new(ErrorCode::BatchTooLarge, format!("{failure}; send fewer records"))
             }
             AppendError::TooManyKeys => Self::too_many_keys(what),
             AppendError::Fenced { epoch_current } => {
@@ -109,6 +114,7 @@ impl ApiError {
                 let range = Detail::Range { log_start, high_watermark };
                 Self::new(ErrorCode::OffsetOutOfRange, message).with(range)
             }
+            ReadError::KeyIndexBehind { offsets } => Self::key_index_behind(what, offsets),
             ReadError::KeyGone { version } => Self::key_gone(what, *version),
             ReadError::NotCopied { .. } => {
                 Self::new(ErrorCode::NotSupported, format!("{what}: {failure}; fetch it there"))

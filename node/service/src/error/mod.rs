@@ -62,6 +62,12 @@ pub enum Detail {
         key: Bytes,
         version: u64,
     },
+    /// Like `KeyVersion`, with the index of the record whose header expected another version.
+    RecordVersion {
+        record: u32,
+        key: Bytes,
+        version: u64,
+    },
     /// The group's committed offset.
     CommittedOffset(u64),
     /// The current generation of the member with this id.

@@ -1,5 +1,7 @@
 //! Constructors of [`ApiError`]s about a record batch or its keys.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use node_core::limits::KEYS_MAX;
 use quipu_batch::{BatchError, RECORDS_MAX};
@@ -72,18 +74,38 @@ impl ApiError {
         Self::new(ErrorCode::KeyVersionConflict, message).with(Detail::KeyVersion { key, version })
     }
 
+    /// A record's header expects another version than its key has.
+    pub(crate) fn record_conflict(what: &str, record: u32, key: Bytes, version: u64) -> Self {
+        // The key is last, because a long message is cut off.
+        let message = format!(
+            "version conflict at record {record} of a batch for {what}, of which nothing was \
+             appended: the actual version is {version} for key {:?}",
+            String::from_utf8_lossy(&key)
+        );
+        let detail = Detail::RecordVersion { record, key, version };
+        Self::new(ErrorCode::KeyVersionConflict, message).with(detail)
+    }
+
     pub(crate) fn keys_not_indexed(topic: &str) -> Self {
         let message = format!(
-            "topic {topic} does not index its keys; make one that does with `quipu topic create \
-             NAME --set keys=indexed`, and copy the records"
+            "topic {topic} does not index its keys, so they have no versions; give it the setting \
+             keys=indexed"
+        );
+        Self::new(ErrorCode::KeysNotIndexed, message)
+    }
+
+    pub(super) fn key_index_behind(what: &str, Range { start, end }: &Range<u64>) -> Self {
+        let message = format!(
+            "the key index of {what} is being built, and has reached offset {start} of {end}; try \
+             again later"
         );
         Self::new(ErrorCode::KeysNotIndexed, message)
     }
 
     pub(super) fn too_many_keys(what: &str) -> Self {
         let message = format!(
-            "{what} has {KEYS_MAX} keys, as many as it may; records of these keys are taken; for \
-             more keys make a topic of more partitions"
+            "{what} has {KEYS_MAX} keys, the limit below feature level 6, and takes only records \
+             of these keys; finish the upgrade with `quipu upgrade finalize`"
         );
         Self::new(ErrorCode::TooManyKeys, message)
     }

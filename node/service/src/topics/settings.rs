@@ -210,6 +210,9 @@ fn plan_topic(
             ConfigureTopic { name, id: topic.id, expected: topic.config.clone(), config };
         return Ok(is_changed.then(|| MetadataCommand::ConfigureTopic(configure.into())));
     }
+    if config.keys_indexed != topic.config.keys_indexed {
+        return Err(ApiError::level_too_low(FeatureLevel::KEYS_ON_DISK));
+    }
     if edits.iter().any(is_dropped) {
         return Err(ApiError::level_too_low(FeatureLevel::SETTINGS));
     }

@@ -25,9 +25,13 @@ fn event(key: &str, version: Option<u64>, value: &str) -> NewAppend {
     builder.push(&record).expect("it fits");
     let hash = KeyHash::of(key.as_bytes());
     let expected = version.map(|version| ExpectedVersion { key: hash, version });
-    let keys = BatchKeys { expected: expected.into_iter().collect(), records: vec![Some(hash)] };
+    let keys = BatchKeys {
+        expected: expected.into_iter().collect(),
+        records: vec![Some(hash)],
+        conditions: Vec::new(),
+    };
     let batch = builder.build(None).expect("a batch");
-    NewAppend { keys: Some(keys), ..NewAppend::plain(batch, deadline_in(5)) }
+    NewAppend { keys: Some(keys), on_disk: true, ..NewAppend::plain(batch, deadline_in(5)) }
 }
 
 /// Appends if the key is at `version`. Returns the offset, or the actual version as the error.
@@ -57,6 +61,8 @@ async fn read_key(
         let query = KeyQuery {
             key: Bytes::copy_from_slice(key.as_bytes()),
             after_version,
+            backward: None,
+            may_be_building: true,
             bytes_max: 2_000,
             level,
             deadline: deadline_in(10),
@@ -181,6 +187,36 @@ async fn a_long_key_is_read_from_any_version_while_it_grows() {
         let expected = all[usize::try_from(after).expect("small")..].to_vec();
         assert_eq!(read, (expected, 2_000), "after {after}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_index_is_finished_while_appends_go_on() {
+    let root = tempfile::tempdir().expect("a directory");
+    let nodes = [start(1, free_port(), root.path(), &[]).await];
+    form_cluster(&nodes).await;
+    create_unreplicated_topic(
+        &nodes[0],
+        "t",
+        1,
+        TopicConfig { retention: Default::default(), ..indexed() },
+    )
+    .await;
+    let partition = wait_for_replica(leader(&nodes, "t", 0).await, "t", 0).await;
+    let mut tickets = Vec::new();
+    // The first appends come without their keys, as from a leader that lacks the setting.
+    while tickets.len() < 500
+        || partition.view().keys_end < partition.view().high_watermark.max(500)
+    {
+        assert!(tickets.len() < 1_000_000, "the index does not catch up");
+        let append = event("a", None, "v");
+        let keys = append.keys.filter(|_| tickets.len() >= 300);
+        tickets.push(partition.enqueue(NewAppend { keys, ..append }).await.expect("queued"));
+    }
+    let count = u64::try_from(tickets.len()).expect("few");
+    for ticket in tickets {
+        ticket.answer().await.expect("appended");
+    }
+    assert_eq!(append_at(&nodes, "a", 0, "late").await, Err(count));
 }
 
 /// These appends bypass validation, like those that an earlier release accepted.

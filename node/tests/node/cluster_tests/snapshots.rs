@@ -82,6 +82,7 @@ async fn a_snapshot_that_the_log_already_covers_removes_no_entries() {
     let second = fake_leader.append(first).await;
 
     let late = pb::InstallSnapshotRequest {
+        page: None,
         target: Some(fake_leader.target.clone()),
         vote: Some(fake_leader.vote),
         last: Some(first),

@@ -98,13 +98,11 @@ async fn only_versions_of_keys_in_the_batch_can_be_expected() {
 }
 
 #[tokio::test]
-async fn keys_are_indexed_from_the_creation_of_a_topic_on_or_never() {
+async fn an_index_of_keys_can_not_be_turned_off() {
     let node = with_keyed_topic().await;
-    for (topic, value) in [(TOPIC, "indexed"), (KEYED, "none")] {
-        let configs = [("keys".to_owned(), value.to_owned())].into_iter().collect();
-        let request = v1::AlterTopicRequest { topic: topic.to_owned(), configs };
-        let response = node.admin().alter_topic(request).await;
-        assert_rejected(response, ErrorCode::InvalidConfig, "fixed when the topic is made");
-    }
+    let configs = [("keys".to_owned(), "none".to_owned())].into_iter().collect();
+    let request = v1::AlterTopicRequest { topic: KEYED.to_owned(), configs };
+    let response = node.admin().alter_topic(request).await;
+    assert_rejected(response, ErrorCode::InvalidConfig, "can't be turned off");
     node.stop().await;
 }

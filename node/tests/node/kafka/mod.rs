@@ -3,6 +3,7 @@
 mod access;
 mod admin;
 mod consumer_protocol;
+mod expected_versions;
 mod follower_fetch;
 mod groups;
 mod limits;

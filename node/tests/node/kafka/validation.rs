@@ -21,7 +21,11 @@ const INVALID_RECORD: ResponseError = ResponseError::InvalidRecord;
 /// Of four partitions, murmur2 chooses 0 for this key and CRC-32 chooses 1.
 const KEY: &str = "acct-23";
 
-async fn start(release: Release, partitions: u32, configs: &[(&str, &str)]) -> (TestNode, Client) {
+pub(super) async fn start(
+    release: Release,
+    partitions: u32,
+    configs: &[(&str, &str)],
+) -> (TestNode, Client) {
     let node = single_node(release).await;
     make_topic(&node, partitions, configs).await;
     let client = node.client().await;
@@ -53,7 +57,7 @@ pub(crate) fn build(
     builder.build(producer).unwrap()
 }
 
-fn plain(records: &[Record]) -> Bytes {
+pub(super) fn plain(records: &[Record]) -> Bytes {
     build(Compression::None, records, None)
 }
 

@@ -153,14 +153,13 @@ impl Table {
             Table::Keys => Description {
                 when_full: Severity::Critical,
                 effect: "refuses records with new keys",
-                advice: "keys never expire: copy the records to a topic with more partitions, or \
-                         use one topic for each period",
+                advice: "finalize feature level 6, which has no such limit",
             },
             Table::EventIds => Description {
                 when_full: Severity::Warning,
                 effect: "forgets ids before ids.window.ms has passed, and then appends their \
                          repeats",
-                advice: "if repeats can come that late, use a topic with more partitions",
+                advice: "finalize feature level 6, which has no such limit",
             },
         }
     }

@@ -24,7 +24,7 @@ fn unique_ids_have_their_golden_bytes() {
     is_golden("index-record-thinned", &applied.index.unwrap().encode());
     is_golden("head-unique", &state.encode_head());
     is_golden("checkpoint-unique", &state.checkpoint());
-    append.batches[0].keys = Some(BatchKeys { expected: Vec::new(), records: vec![None; 2] });
+    append.batches[0].keys = Some(BatchKeys { records: vec![None; 2], ..BatchKeys::default() });
     is_golden("append-unique-keyed", &append.encode());
 }
 

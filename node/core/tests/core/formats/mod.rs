@@ -9,6 +9,7 @@ mod access;
 mod events;
 mod files;
 mod groups;
+mod keys;
 mod settings;
 
 use std::fs;
@@ -85,7 +86,7 @@ fn append() -> Append {
 fn append_keyed() -> Append {
     let key = KeyHash::of(b"apples");
     let expected = vec![ExpectedVersion { key, version: 0 }];
-    let keys = Some(BatchKeys { expected, records: vec![Some(key)] });
+    let keys = Some(BatchKeys { expected, records: vec![Some(key)], conditions: Vec::new() });
     let batch = AppendBatch { keys, ..AppendBatch::plain(batch(0)) };
     Append { time: TIME, batches: vec![batch] }
 }
@@ -458,7 +459,7 @@ fn what_is_kept_of_keys_has_its_golden_bytes() {
     assert_eq!(golden("index-record-keyed"), index.encode());
     assert_eq!(IndexRecord::decode(golden("index-record-keyed")), Ok(index));
 
-    let [key] = applied.keys_changed[..] else { panic!("one key") };
+    let [key] = Vec::from_iter(applied.keys_changed.keys())[..] else { panic!("one key") };
     assert_eq!(golden("key-table"), state.encode_key(key).unwrap());
     assert_eq!(KeyTable::decode(golden("key-table")).as_ref(), Ok(state.keys()));
 

@@ -103,7 +103,10 @@ fn of_two_concurrent_changes_the_second_is_refused_and_a_repeat_is_harmless() {
     }
     let now = state.topics()[&topic()].config.clone();
     let keyed = configure_topic(now.clone(), TopicConfig { keys_indexed: true, ..now });
-    assert_eq!(apply(&mut state, &keyed), MetadataOutcome::SettingFixed);
+    assert_eq!(
+        apply(&mut state, &keyed),
+        MetadataOutcome::LevelTooLow { needed: FeatureLevel::KEYS_ON_DISK }
+    );
 }
 
 #[test]

@@ -196,6 +196,7 @@ fn apply(state: &mut PartitionState, at: RaftPosition, entry: &Entry) -> Option<
             LogCommand::Append(append) => Some(state.apply_append(at, &append)),
             LogCommand::AdvanceStart(advance) => Some(state.apply_advance_start(at, &advance)),
             LogCommand::Trim(trim) => Some(state.apply_trim(at, &trim)),
+            LogCommand::IndexKeys(_) => unreachable!("the model keeps its keys in memory"),
         },
         Entry::Blank => {
             state.apply_blank(at);
@@ -241,8 +242,8 @@ impl Rows {
         for id in &applied.producers_removed {
             assert!(self.producers.remove(id).is_some());
         }
-        for key in &applied.keys_changed {
-            self.keys.insert(*key, state.encode_key(*key).unwrap());
+        for key in applied.keys_changed.keys() {
+            self.keys.insert(key, state.encode_key(key).unwrap());
         }
         self.checkpoints.extend(applied.checkpoint.as_ref().map(|checkpoint| checkpoint.summary));
         self.checkpoints.retain(|kept| !applied.checkpoints_removed.contains(&kept.position.index));

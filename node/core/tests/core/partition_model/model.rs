@@ -207,6 +207,7 @@ impl Wanted {
     pub(crate) fn batch_keys(&self) -> BatchKeys {
         let expected = self.versions.iter();
         BatchKeys {
+            conditions: Vec::new(),
             expected: expected
                 .map(|(key, version)| ExpectedVersion { key: key_hash(*key), version: *version })
                 .collect(),

@@ -20,8 +20,10 @@ fn batch(ids: &[usize], sequence: Option<u32>) -> AppendBatch {
     ids.iter().for_each(|_| builder.push(&Record::default()).unwrap());
     let identity = |sequence_first| ProducerIdentity { id: 1, epoch: 0, sequence_first };
     let records = ids.iter().map(|id| KeyHash::of(&id.to_be_bytes())).collect();
-    let keys = BatchKeys { expected: Vec::new(), records: vec![Some(KeyHash::of(b"")); ids.len()] };
+    let keys =
+        BatchKeys { records: vec![Some(KeyHash::of(b"")); ids.len()], ..BatchKeys::default() };
     AppendBatch {
+        on_disk: false,
         expect_end_offset: None,
         bytes: builder.build(sequence.map(identity)).unwrap(),
         keys: Some(keys),

@@ -1,4 +1,4 @@
-//! Tests reads by key.
+//! Tests reads by key, lists of keys, and an index that is built later.
 
 use quipu_batch::{BatchBuilder, Compression};
 
@@ -9,6 +9,8 @@ pub(super) fn after(key: &str, after_version: u64) -> KeyQuery {
     KeyQuery {
         key: key.to_owned().into(),
         after_version,
+        backward: None,
+        may_be_building: false,
         bytes_max: limits::FETCH_BYTES_DEFAULT,
         level: Level::Linearizable,
         deadline: deadline(),
@@ -50,6 +52,91 @@ async fn check(Fixture { partition, model, .. }: &Fixture, query: KeyQuery) {
     let records = batches.flat_map(|batch| quipu_batch::decode(batch).unwrap());
     let expected = expected.iter().map(|(_, stored)| stored.record.clone());
     assert!(records.map(|read| read.record).eq(expected));
+}
+
+/// Reads a key backwards to its end, and compares that with the model.
+async fn check_backward(Fixture { partition, model, .. }: &Fixture, key: &str, rng: &mut Rng) {
+    let all =
+        model.records.iter().filter(|stored| stored.record.key.as_deref() == Some(key.as_bytes()));
+    let mut left = Vec::from_iter(all.map(|stored| stored.offset));
+    let mut before = None;
+    while let Some(newest) = left.last().copied() {
+        let records_max = rng.usize(1..20);
+        let backward = Some(Backward { before, records_max });
+        let query = KeyQuery { backward, bytes_max: 1 << rng.u8(6..16), ..after(key, 0) };
+        let read = partition.read_key(query, &mut Reservation::unshared()).await;
+        if newest < model.log_start {
+            let gone = u64::try_from(left.len()).unwrap();
+            return assert!(matches!(read, Err(ReadError::KeyGone { version }) if version == gone));
+        }
+        let read = read.unwrap();
+        assert!((1..=records_max).contains(&read.offsets.len()));
+        assert_eq!(read.offsets, left.split_off(read.after_version.try_into().unwrap()));
+        before = Some(RecordRef { version: read.after_version + 1, offset: read.offsets[0] });
+    }
+}
+
+/// Lists all keys, and compares that with the model.
+async fn check_list(Fixture { partition, model, .. }: &Fixture, keys_max: usize) {
+    let mut expected = Vec::new();
+    let kept = model.records.iter().filter(|stored| stored.offset >= model.log_start);
+    for key in kept.filter_map(|stored| stored.record.key.as_ref()) {
+        let records = model.records.iter().filter(|stored| stored.record.key.as_ref() == Some(key));
+        let listed = (key.clone(), u64::try_from(records.count()).unwrap());
+        expected.extend((!expected.contains(&listed)).then_some(listed));
+    }
+    let (mut listed, mut cursor) = (Vec::new(), None);
+    loop {
+        let (level, deadline) = (Level::Linearizable, deadline());
+        let query = KeyListQuery { cursor, keys_max, level, deadline, may_be_building: false };
+        let page = partition.list_keys(query, &mut Reservation::unshared()).await.unwrap();
+        assert!(page.keys.len() <= keys_max);
+        listed.extend(page.keys);
+        let Some(next) = page.next else { break };
+        cursor = Some(next);
+    }
+    assert_eq!(listed, expected);
+}
+
+#[test]
+fn pages_of_a_backward_read_and_of_a_list_leave_nothing_out() {
+    with_histories(6, async |fixture, rng| {
+        check_backward(fixture, &rng.u64(..KEYS).to_string(), rng).await;
+        check_list(fixture, rng.usize(1..9)).await;
+    });
+}
+
+#[test]
+fn an_index_that_is_built_later_reports_its_progress_and_then_has_every_record() {
+    with_seeds(4, async |rng| {
+        let config = model::random_config(rng);
+        let mut fixture =
+            Fixture::start(TopicConfig { keys_indexed: false, ..config.clone() }).await;
+        fixture.append(&[Batch::of(vec![event(0, 0); 1_100])]).await;
+        fixture.append(&Batch::random(rng, fixture.now_ms(), false)).await;
+        fixture.validates = true;
+        fixture.partition.set_config(config);
+        let query = |key: &str| KeyQuery { may_be_building: true, ..after(key, 0) };
+        let read = fixture.partition.read_key(query("k"), &mut Reservation::unshared()).await;
+        let all = 0..fixture.model.end();
+        assert!(matches!(read, Err(ReadError::KeyIndexBehind { offsets }) if offsets == all));
+
+        let partition = fixture.partition.clone();
+        let backfill = tokio::spawn(async move { partition.backfill_keys().await });
+        for round in 0..20 {
+            fixture.append(&Batch::random(rng, fixture.now_ms(), true)).await;
+            if round == 10 {
+                check(&fixture, query("k")).await;
+            }
+        }
+        backfill.abort();
+        fixture.restart().await;
+        for key in (0..KEYS).map(|key| key.to_string()) {
+            check(&fixture, query(&key)).await;
+        }
+        check_backward(&fixture, "k", rng).await;
+        check_list(&fixture, 3).await;
+    });
 }
 
 #[test]

@@ -12,6 +12,7 @@ mod fixture;
 mod keys;
 mod levels;
 mod model;
+mod on_disk;
 mod retention;
 mod times;
 

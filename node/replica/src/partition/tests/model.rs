@@ -143,7 +143,8 @@ impl Batch {
         (0..rng.u8(1..=4)).map(|_| batch(rng)).collect()
     }
 
-    /// The batch as the leader of a topic with these settings proposes it.
+    /// The batch as the leader of a topic with these settings proposes it: at the newest feature
+    /// level if it is `validated`, and otherwise at level 4.
     pub(super) fn proposed(&self, config: &TopicConfig, validated: bool) -> AppendBatch {
         let keys = self.records.iter().map(|record| record.key.as_deref().map(KeyHash::of));
         let ids = self.records.iter().map(|record| KeyHash::of(id_of(record)));
@@ -151,9 +152,10 @@ impl Batch {
         AppendBatch {
             expect_end_offset: self.is_rejected.then_some(1 << 60),
             keys: (config.keys_indexed)
-                .then(|| BatchKeys { expected: Vec::new(), records: keys.collect() }),
+                .then(|| BatchKeys { records: keys.collect(), ..BatchKeys::default() }),
             ids: config.events.ids_unique.then(|| BatchIds { window_ms, records: ids.collect() }),
             validated,
+            on_disk: validated && (config.keys_indexed || config.events.ids_unique),
             ..AppendBatch::plain(self.bytes.clone())
         }
     }

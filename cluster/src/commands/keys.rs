@@ -1,0 +1,119 @@
+//! `quipu keys` and `quipu read --key`: lists the keys of a topic, and prints the records of one.
+
+use quipu_cel::{Event, Filter};
+use quipu_client::{Client, KeyVersion, ReadError, ReadKeyOptions, VersionedRecord};
+
+use crate::args::{GlobalArgs, KeysArgs, LevelArg, ReadArgs};
+use crate::commands::printer::Printer;
+use crate::commands::{connect, is_json, offsets, read};
+use crate::failure::usage;
+use crate::output::record::push_bytes;
+use crate::output::{note, print};
+
+pub(super) async fn list(global: &GlobalArgs, args: KeysArgs) -> anyhow::Result<()> {
+    let client = connect(global).await?;
+    let mut left = args.count.unwrap_or(usize::MAX);
+    for partition in offsets::partitions(&client, &args.topic, &args.partitions).await? {
+        let mut cursor = None;
+        while left > 0 {
+            let max_keys = u32::try_from(left).unwrap_or(u32::MAX);
+            let page = client.list_keys(&args.topic, partition, cursor, max_keys).await?;
+            left = left.saturating_sub(page.keys.len());
+            let mut out = Vec::new();
+            for KeyVersion { key, version } in page.keys {
+                if is_json(global) {
+                    out.extend(format!("{{\"partition\":{partition}").bytes());
+                    push_bytes(&mut out, "key", Some(&key));
+                    out.extend(format!(",\"version\":{version}}}\n").bytes());
+                } else {
+                    out.extend(key.into_iter().chain(format!("@{version}\n").bytes()));
+                }
+            }
+            print(&out)?;
+            let Some(next) = page.next else { break };
+            cursor = Some(next);
+        }
+    }
+    Ok(())
+}
+
+/// Prints one key's records page by page, up to its latest version when the last page is read.
+pub(super) async fn read(
+    client: &Client,
+    args: &ReadArgs,
+    key: &str,
+    printer: Printer,
+) -> anyhow::Result<()> {
+    if args.partitions.len() > 1 {
+        return usage("all records of a key are in one partition; name at most one with -p");
+    }
+    let options = ReadKeyOptions {
+        after_version: args.after_version,
+        level: read::level(args.level.unwrap_or(LevelArg::Linearizable)),
+        partition: args.partitions.first().copied(),
+        node: args.node,
+        ..ReadKeyOptions::default()
+    };
+    let filter = args.filter.as_deref().map(Filter::new).transpose()?;
+    let mut reader = KeyReader { client, args, key, filter, printer };
+    let read =
+        if args.backward { reader.backward(options).await } else { reader.forward(options).await };
+    read.map_err(|error| match error.downcast_ref() {
+        Some(&ReadError::KeyGone { version }) => error.context(format!(
+            "use --after-version {version} to read the records of key {key} that are left"
+        )),
+        _ => error,
+    })
+}
+
+struct KeyReader<'a> {
+    client: &'a Client,
+    args: &'a ReadArgs,
+    key: &'a str,
+    filter: Option<Filter>,
+    printer: Printer,
+}
+
+impl KeyReader<'_> {
+    async fn forward(&mut self, mut options: ReadKeyOptions) -> anyhow::Result<()> {
+        while !self.printer.is_done() {
+            let key = self.key.to_owned();
+            let page = self.client.read_key(&self.args.topic, key, options.clone()).await?;
+            self.print(&page.records, page.version)?;
+            let Some(after_version) = page.next_after() else { break };
+            options.after_version = after_version;
+        }
+        Ok(())
+    }
+
+    async fn backward(&mut self, options: ReadKeyOptions) -> anyhow::Result<()> {
+        let count = self.args.count.filter(|_| self.filter.is_none());
+        let count = count.and_then(|count| u32::try_from(count).ok()).unwrap_or(u32::MAX);
+        let mut before = None;
+        while !self.printer.is_done() {
+            let key = self.key.to_owned();
+            let topic = &self.args.topic;
+            let page = self.client.read_key_backward(topic, key, before, count, options.clone());
+            let page = page.await?;
+            self.print(&page.records, page.version)?;
+            let Some(next) = page.next else { break };
+            before = Some(next);
+        }
+        Ok(())
+    }
+
+    fn print(&mut self, records: &[VersionedRecord], version: u64) -> anyhow::Result<()> {
+        if version == 0 {
+            note(&format!("topic {} has no key {:?}", self.args.topic, self.key));
+        }
+        for versioned in records {
+            let record = &versioned.record;
+            let event = Event { partition: record.partition, record: record.view() };
+            let verdict = self.filter.as_ref().map(|filter| filter.evaluate(&event)).transpose()?;
+            if verdict.is_none_or(|verdict| verdict.is_wanted) {
+                self.printer.print_versioned(std::slice::from_ref(versioned))?;
+            }
+        }
+        self.printer.flush()
+    }
+}

@@ -1,0 +1,135 @@
+//! Follows the back pointers between the records of a key. Every call may block on the disk.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use node_core::partition::{IndexRecord, KeyHash, PointerRow, SKIP_POINT_VERSIONS};
+
+use super::index::IndexError;
+use super::machine::PartitionShared;
+use super::read::BatchReadError;
+
+/// The version and offset of one record of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecordRef {
+    pub version: u64,
+    pub offset: u64,
+}
+
+pub(super) struct BackPointers<'a> {
+    shared: &'a PartitionShared,
+    /// The last row used and its offsets, cached because records of a key often share an entry.
+    row: Option<(Range<u64>, Row)>,
+}
+
+/// A row with back pointers.
+enum Row {
+    Index(Arc<IndexRecord>),
+    Backfilled(PointerRow),
+}
+
+impl<'a> BackPointers<'a> {
+    pub(super) fn of(shared: &'a PartitionShared) -> Self {
+        Self { shared, row: None }
+    }
+
+    /// The offset of the record before the one at `offset` that has the same key.
+    pub(super) fn previous(&mut self, offset: u64) -> Result<Option<u64>, BatchReadError> {
+        Ok(match self.row_at(offset)? {
+            Row::Index(record) => record.previous_of_key(offset),
+            Row::Backfilled(row) => row.previous_of_key(offset),
+        })
+    }
+
+    fn row_at(&mut self, offset: u64) -> Result<&Row, BatchReadError> {
+        let cached = self.row.take().filter(|(offsets, _)| offsets.contains(&offset));
+        let row = cached.map_or_else(|| self.read_row(offset), Ok)?;
+        Ok(&self.row.insert(row).1)
+    }
+
+    fn read_row(&self, offset: u64) -> Result<(Range<u64>, Row), BatchReadError> {
+        let missing = || BatchReadError::Record { offset, reason: "the index does not have it" };
+        let record = self.shared.index.read_at(offset)?.ok_or_else(missing)?;
+        if !record.back_pointer.is_empty() {
+            return Ok((record.base_offset..record.next_offset(), Row::Index(record)));
+        }
+        let row = self.shared.keys.pointers_at(offset).map_err(IndexError::from)?;
+        row.map(|row| (row.offsets(), Row::Backfilled(row))).ok_or_else(missing)
+    }
+
+    /// The key's previous record; `None` for its first.
+    pub(super) fn before(
+        &mut self,
+        record_ref: RecordRef,
+    ) -> Result<Option<RecordRef>, BatchReadError> {
+        let Some(version) = record_ref.version.checked_sub(1).filter(|version| *version > 0) else {
+            return Ok(None);
+        };
+        let offset = self.previous(record_ref.offset)?;
+        let reason = "nothing leads from it to the record of its key before it";
+        let cut = BatchReadError::Record { offset: record_ref.offset, reason };
+        Ok(Some(RecordRef { version, offset: offset.ok_or(cut)? }))
+    }
+
+    fn skip_point_before(
+        &mut self,
+        record_ref: RecordRef,
+    ) -> Result<Option<RecordRef>, BatchReadError> {
+        let offset = match self.row_at(record_ref.offset)? {
+            Row::Index(record) => record.previous_skip_point(record_ref.offset),
+            Row::Backfilled(row) => row.previous_skip_point(record_ref.offset),
+        };
+        let version = record_ref.version - SKIP_POINT_VERSIONS.min(record_ref.version);
+        Ok(offset.map(|offset| RecordRef { version, offset }))
+    }
+
+    /// The newest record of a key below `end`, and the newest skip point up to it. The head may be
+    /// ahead of the published view.
+    pub(super) fn newest(
+        &mut self,
+        key: KeyHash,
+        end: u64,
+    ) -> Result<Option<(RecordRef, Option<RecordRef>)>, BatchReadError> {
+        let Some(head) = self.shared.keys.get(key).map_err(IndexError::from)? else {
+            return Ok(None);
+        };
+        let mut newest = Some(RecordRef { version: head.version, offset: head.offset_last });
+        while let Some(record_ref) = newest
+            && record_ref.offset >= end
+        {
+            newest = self.before(record_ref)?;
+        }
+        let Some(newest) = newest else { return Ok(None) };
+        let version = head.version - head.version % SKIP_POINT_VERSIONS;
+        let mut skip_point = head.skip_point_last.map(|offset| RecordRef { version, offset });
+        while let Some(record_ref) = skip_point
+            && record_ref.version > newest.version
+        {
+            skip_point = self.skip_point_before(record_ref)?;
+        }
+        Ok(Some((newest, skip_point)))
+    }
+
+    /// Walks back from `newest` to the oldest record that satisfies `is_wanted`: by skip points
+    /// first, then record by record.
+    pub(super) fn lowest(
+        &mut self,
+        newest: RecordRef,
+        mut skip_point: Option<RecordRef>,
+        is_wanted: impl Fn(RecordRef) -> bool,
+    ) -> Result<RecordRef, BatchReadError> {
+        let mut lowest = newest;
+        while let Some(record_ref) = skip_point
+            && is_wanted(record_ref)
+        {
+            lowest = record_ref;
+            skip_point = self.skip_point_before(record_ref)?;
+        }
+        while let Some(record_ref) = self.before(lowest)?
+            && is_wanted(record_ref)
+        {
+            lowest = record_ref;
+        }
+        Ok(lowest)
+    }
+}

@@ -1,0 +1,151 @@
+//! Lists a partition's keys, in the order of their first retained records.
+//!
+//! The table of keys has only hashes. The back pointers show which records are the first of their
+//! key, so only the batches with such a record are read.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use node_core::partition::KeyHash;
+use quipu_batch::{BatchError, BatchHeader, Records};
+use tokio::time::Instant;
+
+use super::back_pointers::BackPointers;
+use super::scan::{self, Visitor};
+use super::{BatchReadError, Level, Partition, PartitionView, ReadError, Reservation};
+use node_runtime::env::{WorkClass, run_in_place};
+use node_runtime::limits;
+
+/// The parameters of one page of a list.
+#[derive(Debug, Clone, Copy)]
+pub struct KeyListQuery {
+    pub cursor: Option<KeyListCursor>,
+    /// At least one.
+    pub keys_max: usize,
+    pub level: Level,
+    pub deadline: Instant,
+    /// As in [`KeyQuery`](super::KeyQuery).
+    pub may_be_building: bool,
+}
+
+/// Where a list continues.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyListCursor {
+    /// The log start when the list began. With the current one, a key could be listed twice.
+    pub start: u64,
+    pub next: u64,
+}
+
+/// One page of a list.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyList {
+    /// Each key with its version.
+    pub keys: Vec<(Bytes, u64)>,
+    /// `None` at the end of the log.
+    pub next: Option<KeyListCursor>,
+}
+
+/// Copies the keys of some records out of their batches.
+#[derive(Default)]
+struct KeyCopier {
+    /// Offsets that are not copied yet, ascending.
+    wanted: VecDeque<u64>,
+    keys: Vec<Bytes>,
+    bytes: usize,
+    decoded_bytes: usize,
+}
+
+impl Partition {
+    /// Reads one page of keys, which may be empty although more follow.
+    pub async fn list_keys(
+        &self,
+        query: KeyListQuery,
+        memory: &mut Reservation,
+    ) -> Result<KeyList, ReadError> {
+        self.barrier(query.level, query.deadline).await?;
+        loop {
+            let PartitionView { log_start, high_watermark, .. } =
+                self.view_for_keys(query.may_be_building, query.deadline).await?;
+            let cursor =
+                query.cursor.unwrap_or(KeyListCursor { start: log_start, next: log_start });
+            if !(log_start..=high_watermark).contains(&cursor.next) {
+                return Err(ReadError::OutOfRange {
+                    offset: cursor.next,
+                    log_start,
+                    high_watermark,
+                });
+            }
+            let listed = self.list_keys_from(cursor, query.keys_max, high_watermark, memory).await;
+            // Otherwise retention has deleted a record during the read.
+            if listed.is_ok()
+                || self.view().log_start == log_start
+                || Instant::now() >= query.deadline
+            {
+                return Ok(listed?);
+            }
+            memory.resize(0);
+        }
+    }
+
+    async fn list_keys_from(
+        &self,
+        cursor: KeyListCursor,
+        keys_max: usize,
+        end: u64,
+        memory: &mut Reservation,
+    ) -> Result<KeyList, BatchReadError> {
+        let mut pointers = BackPointers::of(&self.shared);
+        let mut copier = KeyCopier::default();
+        let mut next = cursor.next;
+        let scan_end = end.min(next.saturating_add(limits::KEY_LIST_SCANNED_MAX));
+        let find_first_records = || -> Result<(), BatchReadError> {
+            while next < scan_end && copier.wanted.len() < keys_max {
+                if pointers.previous(next)?.is_none_or(|previous| previous < cursor.start) {
+                    copier.wanted.push_back(next);
+                }
+                next += 1;
+            }
+            Ok(())
+        };
+        run_in_place(WorkClass::Client, find_first_records).await?;
+        while !copier.is_full() {
+            let batches = self.batches_at(&copier.wanted, usize::MAX, memory).await?;
+            if batches.is_empty() {
+                break;
+            }
+            copier = scan::visit(batches, copier).await;
+            memory.resize(copier.bytes.max(1));
+        }
+        let with_version = |key: Bytes| -> Result<_, BatchReadError> {
+            let newest = pointers.newest(KeyHash::of(&key), end)?;
+            Ok((key, newest.map_or(0, |(newest, _)| newest.version)))
+        };
+        let versions = || copier.keys.into_iter().map(with_version).collect::<Result<_, _>>();
+        let keys = run_in_place(WorkClass::Client, versions).await?;
+        let next = copier.wanted.front().copied().unwrap_or(next);
+        Ok(KeyList { keys, next: (next < end).then_some(KeyListCursor { next, ..cursor }) })
+    }
+}
+
+impl KeyCopier {
+    fn is_full(&self) -> bool {
+        self.bytes >= limits::FETCH_BYTES_DEFAULT
+            || self.decoded_bytes >= limits::DECODED_BYTES_PER_ANSWER_MAX
+    }
+}
+
+impl Visitor for KeyCopier {
+    fn visit(&mut self, header: &BatchHeader, records: Result<Records, BatchError>) -> bool {
+        // The records of a malformed batch were indexed as keyless.
+        let mut views = records.iter().flat_map(|records| records.views().flatten());
+        while !self.is_full()
+            && let Some(offset) = self.wanted.pop_front_if(|offset| *offset <= header.last_offset())
+        {
+            let key = views.find(|view| view.offset == offset).and_then(|view| view.key);
+            self.bytes += key.map_or(0, <[u8]>::len);
+            self.keys.extend(key.map(Bytes::copy_from_slice));
+        }
+        self.decoded_bytes += records.as_ref().map_or(0, Records::plain_bytes);
+        !self.is_full()
+    }
+}
