@@ -120,6 +120,9 @@ impl FeatureLevel {
     /// Keys and ids are on disk, keys can be indexed later, and records can expect versions.
     pub const KEYS_ON_DISK: FeatureLevel = FeatureLevel(6);
 
+    /// Apply refuses to remove a node that another removal needs as its destination.
+    pub const REMOVAL_CHECKS_ALL_GROUPS: FeatureLevel = FeatureLevel(6);
+
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {
         writer.u16(self.0);

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use super::{GroupKind, GroupRecord, MetadataOutcome, MetadataState, Replica};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::features::FeatureLevel;
 use crate::ids::{GroupId, NodeAddress, NodeUuid, RackName};
 use crate::limits::{METADATA_VOTERS_MAX, REMOVED_NODES_MAX};
 
@@ -68,7 +69,12 @@ impl MetadataState {
             (_, NodeState::Removed) => return MetadataOutcome::UnknownNode,
             (NodeState::Removing, NodeState::Drained) => return MetadataOutcome::NodeIsRemoving,
             (NodeState::Active | NodeState::Drained, NodeState::Removing) => {
-                if let Some(group) = self.would_lack_a_node(node) {
+                // Older releases apply this command too, and check only the node's own groups.
+                let checks_all = self.level >= FeatureLevel::REMOVAL_CHECKS_ALL_GROUPS;
+                let is_checked = |group: &GroupRecord| {
+                    checks_all || group.replicas.iter().any(|replica| replica.node == node)
+                };
+                if let Some(group) = self.group_lacking_a_node(node, is_checked) {
                     return MetadataOutcome::ReplicationNotKept { group };
                 }
             }
@@ -82,16 +88,24 @@ impl MetadataState {
     }
 
     /// The largest group that could not keep its replication factor without `node`. Returns the
-    /// metadata group if there is no other node at all.
+    /// metadata group if there is no other node at all. A group without a replica on `node` counts
+    /// too, because another removal may need `node` as its destination.
     #[must_use]
     pub fn would_lack_a_node(&self, node: NodeUuid) -> Option<GroupId> {
+        self.group_lacking_a_node(node, |_| true)
+    }
+
+    fn group_lacking_a_node(
+        &self,
+        node: NodeUuid,
+        is_checked: impl Fn(&GroupRecord) -> bool,
+    ) -> Option<GroupId> {
         let others = self.members().filter(|(uuid, record)| {
             *uuid != node && matches!(record.node_state, NodeState::Active | NodeState::Drained)
         });
         let others = others.count();
-        let on_it = |group: &GroupRecord| group.replicas.iter().any(|replica| replica.node == node);
         let placed = self.groups.iter().filter(|(id, group)| {
-            **id != GroupId::METADATA && on_it(group) && group.replicas.len() > others
+            **id != GroupId::METADATA && is_checked(group) && group.replicas.len() > others
         });
         if others == 0 {
             return Some(GroupId::METADATA);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use node_core::features::FeatureLevel;
 use node_core::ids::{
     ClusterId, GroupId, NodeAddress, NodeLabel, NodeUuid, NodeVersion, RackName, ReplicaId,
     TopicId, TopicName,
@@ -156,6 +157,24 @@ fn a_removal_that_would_cost_replicas_is_refused_and_names_a_group() {
     assert_eq!(set_state(&mut state, 4, NodeState::Removing), MetadataOutcome::NodeStateSet);
     let refused = set_state(&mut state, 3, NodeState::Removing);
     assert!(matches!(refused, MetadataOutcome::ReplicationNotKept { .. }), "{refused:?}");
+}
+
+#[test]
+fn the_only_destination_of_another_removal_is_not_removed() {
+    let mut state = cluster(6, 1, 5);
+    place(&mut state, GROUP, &[1, 2, 3, 4, 5]);
+    set_state(&mut state, 1, NodeState::Removing);
+    assert_eq!(state.would_lack_a_node(uuid(6)), Some(GROUP));
+    let as_released = set_state(&mut state.clone(), 6, NodeState::Removing);
+    assert_eq!(as_released, MetadataOutcome::NodeStateSet);
+    for number in 1..=6 {
+        let node = NodeSpec { version: NodeVersion::new("0+levels.1-6").unwrap(), ..node(number) };
+        let register = RegisterNode { node, replaces_dead: false };
+        apply(&mut state, &MetadataCommand::RegisterNode(register));
+    }
+    apply(&mut state, &MetadataCommand::FinalizeLevel { level: FeatureLevel(6) });
+    let refused = set_state(&mut state, 6, NodeState::Removing);
+    assert_eq!(refused, MetadataOutcome::ReplicationNotKept { group: GROUP });
 }
 
 #[test]
