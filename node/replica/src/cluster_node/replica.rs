@@ -338,7 +338,7 @@ async fn backfill_keys(
     partition: Arc<Partition>,
     mut metadata: watch::Receiver<Arc<MetadataState>>,
 ) {
-    partition.keys_indexed().await;
+    partition.wait_for_keys_setting().await;
     if metadata.wait_for(|state| state.level() >= FeatureLevel::KEYS_ON_DISK).await.is_ok() {
         Box::pin(partition.backfill_keys()).await;
     }
@@ -354,7 +354,7 @@ async fn find_misplaced_keys(
         let groups = &metadata.topics().get(&partition.topic)?.partitions;
         u32::try_from(groups.len()).ok().filter(|_| groups.contains(&partition.group()))
     };
-    partition.keys_indexed().await;
+    partition.wait_for_keys_setting().await;
     let known =
         metadata.wait_for(|state| count_in(state).is_some()).await.map(|state| count_in(&state));
     if let Ok(Some(count)) = known {

@@ -14,11 +14,11 @@ use node_runtime::limits;
 
 impl Partition {
     /// Waits until the topic has `keys=indexed`, which it then keeps.
-    pub(crate) async fn keys_indexed(&self) {
+    pub(crate) async fn wait_for_keys_setting(&self) {
         drop(self.config.subscribe().wait_for(|config| config.keys_indexed).await);
     }
 
-    /// Gives an index that is being built a moment to finish.
+    /// Waits until the index covers the whole log, for at most [`limits::KEY_INDEX_WAIT`].
     pub async fn wait_for_key_index(&self, deadline: Instant) {
         let mut views = self.shared.view.subscribe();
         let built = views.wait_for(|view| view.keys_end == view.high_watermark);

@@ -9,7 +9,7 @@ pub const KEY_ROWS_QUEUED_MAX: usize = 32_768;
 pub const TRANSFER_STALLED_AFTER: Duration = Duration::from_secs(20);
 /// Records whose keys one entry adds to an index that is being built: 256 KiB.
 pub const BACKFILL_RECORDS_MAX: usize = 16_384;
-/// Steps of building an index that one pause of appends gains, after making up for them.
+/// Appends stay paused until a backfill is this many entries closer to the end than ever before.
 pub const BACKFILL_PAUSED_STEPS: usize = 16;
 /// How long a call waits for an index that is being built, before it fails with its progress.
 pub const KEY_INDEX_WAIT: Duration = Duration::from_secs(2);
