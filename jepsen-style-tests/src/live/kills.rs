@@ -46,9 +46,12 @@ const SECOND_KILL_ONE_IN: u32 = 4;
 /// What is appended.
 #[derive(Debug, Args)]
 pub(super) struct Appends {
-    /// Records per second; without power cuts, fewer count as a miss
+    /// Records per second
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
+    /// Without power cuts, fewer records per second count as a miss [default: --rate]
+    #[arg(long)]
+    rate_min: Option<u32>,
     /// Bytes of a record's value
     #[arg(long, default_value_t = 100)]
     value_bytes: usize,
@@ -371,8 +374,9 @@ impl<'a> KillTest<'a> {
         let errors_logged = self.cluster.errors_logged();
         let mut report = Report { line, violations, history, errors_logged, ..Report::default() };
         // The rate on loop devices is not meaningful.
-        report.require(self.disks.is_some() || rate >= u64::from(appends.rate), || {
-            format!("{rate} records/s were reached while up, not {}", appends.rate)
+        let rate_min = appends.rate_min.unwrap_or(appends.rate);
+        report.require(self.disks.is_some() || rate >= u64::from(rate_min), || {
+            format!("{rate} records/s were reached while up, not {rate_min}")
         });
         let agree = checked.counts.replicas_agree;
         report.require(agree, || "not every replica told the same chain hash".to_owned());

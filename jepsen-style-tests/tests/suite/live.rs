@@ -17,8 +17,8 @@ fn verdict(arguments: &[&str]) -> String {
 
 #[test]
 fn a_cluster_that_is_killed_whole_keeps_what_it_acknowledged() {
-    // The rate has to be reached: one that a busy machine reaches too, since this is about loss.
-    let verdict = verdict(&["kill-all", "--rounds", "2", "--rate", "100"]);
+    // The test is about loss. It needs acknowledged records, but no speed of the machine.
+    let verdict = verdict(&["kill-all", "--rounds", "2", "--rate", "100", "--rate-min", "1"]);
     assert!(verdict.contains("lost 0, duplicated 0, reordered 0"), "{verdict}");
     assert!(verdict.ends_with("replicas agree"), "{verdict}");
 }
