@@ -14,6 +14,8 @@ use crate::live::kills::{Appends, KillTest};
 use crate::live::loop_disks::{FileSystem, LoopDisks, Syncs};
 use crate::violation::Violation;
 
+const CONTROL_ATTEMPTS: u32 = 3;
+
 /// Cuts the power of all nodes at once.
 #[derive(Debug, Args)]
 pub(super) struct PowerCuts {
@@ -48,8 +50,22 @@ impl PowerCuts {
         Ok(report)
     }
 
+    /// Without syncs, one node may keep a committed entry that the others lose. It then stops when
+    /// a new leader replaces that entry, before the loss can be read, so the control is repeated.
     async fn control(&self, harness: &Harness) -> anyhow::Result<Report> {
-        let dir = harness.dir().join("control");
+        for attempt in 1..CONTROL_ATTEMPTS {
+            match self.attempt_control(harness, attempt).await {
+                Ok(report) => return Ok(report),
+                Err(error) => {
+                    harness.print_line(format_args!("the control has no result: {error}"))
+                }
+            }
+        }
+        self.attempt_control(harness, CONTROL_ATTEMPTS).await
+    }
+
+    async fn attempt_control(&self, harness: &Harness, attempt: u32) -> anyhow::Result<Report> {
+        let dir = harness.dir().join(format!("control-{attempt}"));
         let disks = LoopDisks::create(&dir, self.file_system, Syncs::Ignored)?;
         let test = KillTest::on_disks(harness, &self.appends, &dir, disks).await?;
         test.cut_once_after_load(&self.appends).await
