@@ -90,7 +90,8 @@ suite_rustdoc() {
 
 suite_package() {
   make test-package
-  cargo package --locked --allow-dirty -p quipu-batch -p quipu-proto -p quipu-secure -p quipu-client
+  cargo package --locked --allow-dirty \
+    -p quipu-batch -p quipu-event -p quipu-proto -p quipu-secure -p quipu-client
 }
 
 suite_power_cuts() {

@@ -3,8 +3,9 @@
 use prost::Message as _;
 use prost_build::{Service, ServiceGenerator};
 
-/// Generates tonic's clients and servers. The methods of `Admin` and `Keys` answer UNIMPLEMENTED
-/// by default, so that a user's mock or proxy still compiles when a release adds a call.
+/// Generates tonic's clients and servers. The methods of `Admin`, `Data` and `Keys` answer
+/// UNIMPLEMENTED by default, so that a user's mock or proxy still compiles when a release adds a
+/// call.
 ///
 /// tonic's global switch for this would also remove the stream types of `Log` and `Events`.
 struct Services;
@@ -13,7 +14,7 @@ impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, code: &mut String) {
         tonic_prost_build::configure()
             .codec_path("crate::codec::Codec")
-            .generate_default_stubs(matches!(service.name.as_str(), "Admin" | "Keys"))
+            .generate_default_stubs(matches!(service.name.as_str(), "Admin" | "Data" | "Keys"))
             .service_generator()
             .generate(service, code);
     }
@@ -24,6 +25,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "quipu/v1/errors.proto",
         "quipu/v1/log.proto",
         "quipu/v1/events.proto",
+        "quipu/v1/data.proto",
         "quipu/v1/keys.proto",
         "quipu/v1/groups.proto",
         "quipu/v1/admin.proto",

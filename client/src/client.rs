@@ -14,6 +14,7 @@ use crate::connections::Connections;
 use crate::consumer::{Consumer, ConsumerConfig};
 use crate::discovery::PARTITIONS_KNOWN_FOR;
 use crate::error::{CallError, ConnectError};
+use crate::events::LeftOutListener;
 use crate::group::{GroupConfig, GroupConsumer};
 use crate::groups::Groups;
 use crate::options::ConnectOptions;
@@ -47,6 +48,7 @@ pub(crate) struct Shared {
     pub(crate) connections: Connections,
     /// Bytes that a producer may buffer under its quota, as last reported by a node; 0: no quota.
     window_bytes: AtomicU64,
+    pub(crate) left_out: LeftOutListener,
     routing: Mutex<Routing>,
     rng: Mutex<fastrand::Rng>,
     /// Held during a topic metadata refresh, so that all calls that lost the same leader share one
@@ -84,6 +86,7 @@ impl Client {
             clock: config.clock.clone().unwrap_or_else(Clock::system),
             connections: Connections::new(&config, &options)?,
             window_bytes: AtomicU64::new(0),
+            left_out: LeftOutListener::default(),
             routing: Mutex::new(Routing::new(config.nodes.clone(), turn)),
             rng: Mutex::new(rng),
             refreshing: tokio::sync::Mutex::new(()),

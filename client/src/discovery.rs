@@ -152,6 +152,8 @@ impl Shared {
         }
         let partitioner = topic.configs.get("partitioner").map(String::as_str);
         routing.learn_partitioner(&topic.topic, partitioner);
+        let setting = |name: &str| topic.configs.get(name).map(String::as_str);
+        routing.learn_mapping(&topic.topic, quipu_event::Mapping::of_settings(setting));
         let limit = topic.configs.get("max.batch.bytes").and_then(|bytes| bytes.parse().ok());
         if let Some(limit) = limit {
             routing.limit_batches(&topic.topic, limit);

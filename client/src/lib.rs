@@ -125,7 +125,9 @@ pub use error::{
     AdminError, AppendError, CallError, Code, ConnectError, ConsumeError, ErrorCode, GroupError,
     Outcome, ProduceError, ReadError,
 };
-pub use events::{Cause, Events, FindOptions, Found, NewEvent, Sought, Trace};
+pub use events::{
+    Cause, EventReader, Events, FindOptions, Found, LeftOut, NewEvent, Sought, Trace,
+};
 pub use group::{
     CommitMode, GroupConfig, GroupConsumeError, GroupConsumer, Listener, PartitionEvent,
     ProcessError, ResetPolicy,
@@ -136,6 +138,7 @@ pub use key::{BackwardPage, KeyList, KeyPage, KeyVersion, ReadKeyOptions, Versio
 pub use options::ConnectOptions;
 pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};
 pub use quipu_batch::{Envelope, Header, ProducerIdentity};
+pub use quipu_event as event;
 pub use quipu_secure::Secret;
 pub use read::{FetchOptions, Fetched, Offsets, Position, ReadLevel};
 pub use record::{AppendRecord, ConsumedRecord, ProduceRecord, TopicPartition};

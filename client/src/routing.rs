@@ -8,8 +8,10 @@
 //!    it, until a newer epoch appears or some time has passed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
+use quipu_event::Mapping;
 use tokio::time::Instant;
 
 /// How long an unreachable node is not accepted as a leader.
@@ -71,6 +73,7 @@ struct TopicRoute {
     batch_bytes_max: Option<usize>,
     ids_unique: bool,
     is_crc32: bool,
+    mapping: Arc<Mapping>,
     learned_at: Instant,
 }
 
@@ -209,6 +212,7 @@ impl Routing {
             batch_bytes_max: None,
             ids_unique: false,
             is_crc32: false,
+            mapping: Arc::default(),
             learned_at: now,
         });
         if known.id != id {
@@ -220,6 +224,7 @@ impl Routing {
                 batch_bytes_max: None,
                 ids_unique: false,
                 is_crc32: false,
+                mapping: Arc::default(),
                 learned_at: now,
             };
         }
@@ -256,6 +261,17 @@ impl Routing {
         if let Some(route) = self.topics.get_mut(topic) {
             route.is_crc32 = partitioner == Some("crc32");
         }
+    }
+
+    /// Records where the topic's plain JSON has the attributes of its events.
+    pub(crate) fn learn_mapping(&mut self, topic: &str, mapping: Mapping) {
+        if let Some(route) = self.topics.get_mut(topic) {
+            route.mapping = Arc::new(mapping);
+        }
+    }
+
+    pub(crate) fn mapping(&self, topic: &str) -> Arc<Mapping> {
+        self.topics.get(topic).map(|route| route.mapping.clone()).unwrap_or_default()
     }
 
     /// Removes the topic from the cache.

@@ -11,18 +11,19 @@
 //!
 //! Records in structured mode, whose value is the whole event, can be read too.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quipu_batch::Header;
+use quipu_event::{event_format, is_json_type, rfc3339_ms};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
 use crate::input::json_fields::JsonFields;
 use crate::input::json_values::on_one_line;
-use crate::rfc3339;
 
 const ATTRIBUTE_PREFIX: &str = "ce_";
 const CONTENT_TYPE: &str = "content-type";
@@ -148,6 +149,11 @@ pub(crate) fn line_of_record(
             }
         }
     }
+    // The JavaScript SDK writes `datacontenttype` as two headers. Of repeated ones the last counts.
+    let mut seen = BTreeSet::new();
+    attributes.reverse();
+    attributes.retain(|(name, _)| seen.insert(*name));
+    attributes.reverse();
     let attribute =
         |wanted: &str| attributes.iter().find(|(name, _)| *name == wanted).map(|(_, text)| *text);
     let content_type = attribute("datacontenttype");
@@ -158,7 +164,14 @@ pub(crate) fn line_of_record(
         return line_of_structured(format, value);
     }
     if !is_binary {
-        return invalid("not a CloudEvent: the record has no header `ce_specversion`");
+        // Version 1 of the Python SDK writes structured mode without its content type.
+        if let Ok(line) = line_of_structured("+json", value) {
+            return Ok(line);
+        }
+        return invalid(
+            "not a CloudEvent: the record has no header `ce_specversion`; --decode adds it if the \
+             topic has paths to an id, a source and a type",
+        );
     }
 
     let mut line = String::from("{");
@@ -178,20 +191,6 @@ pub(crate) fn line_of_record(
     }
     line.push('}');
     Ok(line)
-}
-
-/// Returns the format suffix of a structured-mode content type: `+json`, `+avro`, `-batch+json`.
-/// Returns `None` for any other content type, which describes only the data.
-fn event_format(content_type: &str) -> Option<&str> {
-    const EVENT: &str = "application/cloudevents";
-    let media_type = content_type.split(';').next().unwrap_or_default().trim();
-    let (start, format) = media_type.split_at_checked(EVENT.len())?;
-    start.eq_ignore_ascii_case(EVENT).then_some(match format {
-        // Without a suffix, assume JSON, as is common practice.
-        "" => "+json",
-        _ if format.eq_ignore_ascii_case("+json") => "+json",
-        _ => format,
-    })
 }
 
 /// Whether the value is the same event that the `ce_` headers describe, since structured mode may
@@ -291,13 +290,6 @@ fn is_null(raw: &RawValue) -> bool {
     raw.get() == "null"
 }
 
-/// Matches `*/json` and `*/*+json`.
-fn is_json_type(content_type: &str) -> bool {
-    let media_type = content_type.split(';').next().unwrap_or_default().trim();
-    let subtype = media_type.rsplit('/').next().unwrap_or_default().to_ascii_lowercase();
-    subtype == "json" || subtype.ends_with("+json")
-}
-
 /// Rejects text whose declared charset would misread it, since text is stored as UTF-8.
 fn check_charset(content_type: &str, text: &str) -> Result<(), EventError> {
     let parameters =
@@ -347,7 +339,7 @@ fn text_of(name: &str, raw: &RawValue) -> Result<String, EventError> {
 }
 
 fn event_time_ms(text: &str) -> Result<i64, EventError> {
-    rfc3339::milliseconds(text).ok_or_else(|| {
+    rfc3339_ms(text).ok_or_else(|| {
         EventError(format!(
             "`time` is `{}`, expected RFC 3339: 2013-01-05T10:00:00Z or 2013-01-05T11:00:00+01:00",
             text.escape_debug()
@@ -561,6 +553,13 @@ mod tests {
     }
 
     #[test]
+    fn an_attribute_in_two_headers_is_printed_once() {
+        let headers = ["ce_specversion", "content-type", "ce_datacontenttype"];
+        let line = line_of_record(&headers.map(|name| Header::new(name, "1.0")), None);
+        assert_eq!(line.unwrap(), r#"{"specversion":"1.0","datacontenttype":"1.0"}"#);
+    }
+
+    #[test]
     fn an_event_in_structured_mode_is_read_from_the_value() {
         let event = format!("{HEAD},\n  \"data\": {{\"a\": 1}}\r\n}}");
         let read = |content_type: &str, value: &str| {
@@ -573,7 +572,8 @@ mod tests {
         assert_eq!(read("application/cloudevents", &wanted), Ok(wanted));
         assert!(read(structured, "{}").unwrap_err().contains("no attribute"));
         assert!(read("application/cloudevents+avro", "x").unwrap_err().contains("only JSON"));
-        assert!(read("application/json", &event).unwrap_err().contains("ce_specversion"));
+        assert_eq!(read("application/json", &event), read(structured, &event));
+        assert!(read("application/json", "{}").unwrap_err().contains("ce_specversion"));
     }
 
     #[test]

@@ -1,13 +1,18 @@
 //! Folds a key's events into a JSON state (an `Aggregate` of the client library), and diffs states.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use node_core::partition::KeyHash;
-use quipu_cel::{Event, Fold, FoldError};
+use quipu_cel::{Fold, FoldError};
 use quipu_client::{Aggregate, Client, ConsumedRecord, Repository, Snapshots};
+use quipu_event::{Event, EventError};
 use serde::Serialize;
 use serde_json::Value;
+
+use crate::left_out::position;
+use crate::output::event::{EventSummary, cell};
 
 /// Events after which a load stores a snapshot.
 const SNAPSHOT_EVERY: u64 = 100;
@@ -17,8 +22,17 @@ const SNAPSHOT_EVERY: u64 = 100;
 pub(crate) struct Folded {
     fold: Arc<Fold>,
     pub(crate) json: Value,
-    /// Number of events skipped because they could not be merged.
-    pub(crate) unused: u64,
+    /// Whether `last_event` is kept.
+    pub(crate) keeps_event: bool,
+    pub(crate) last_event: Option<EventSummary>,
+    /// The numbers of the rules that have applied to an event; `None` after a snapshot that lacks
+    /// them.
+    applied_rules: Option<BTreeSet<usize>>,
+    unreadable_count: u64,
+    /// Where the first unreadable event since the snapshot is, and the reason.
+    first_unreadable: Option<String>,
+    /// An event could not be decoded, but may be later, so this state must not be stored.
+    lacks_schema: bool,
 }
 
 /// One field that differs. A side that lacks it is `None`.
@@ -31,40 +45,91 @@ pub(crate) struct Change<'a> {
 }
 
 impl Folded {
+    /// The state before the first event.
+    pub(crate) fn new(fold: Fold) -> Folded {
+        Folded {
+            fold: Arc::new(fold),
+            json: Value::Null,
+            keeps_event: false,
+            last_event: None,
+            applied_rules: Some(BTreeSet::new()),
+            unreadable_count: 0,
+            first_unreadable: None,
+            lacks_schema: false,
+        }
+    }
+
     pub(crate) fn repository(
+        self,
         client: &Client,
         topic: &str,
-        fold: Fold,
         snapshots: Option<String>,
     ) -> Repository<Folded> {
-        let hash = u128::from_be_bytes(KeyHash::of(fold.text().as_bytes()).to_bytes());
+        let hash = u128::from_be_bytes(KeyHash::of(self.fold.text().as_bytes()).to_bytes());
         let name = format!("fold-{hash:032x}");
         let every = SNAPSHOT_EVERY;
-        let empty = Folded { fold: Arc::new(fold), json: Value::Null, unused: 0 };
-        let repository = Repository::new(client, topic, empty);
+        let repository = Repository::new(client, topic, self);
         match snapshots {
             Some(topic) => repository.with_snapshots(Snapshots { topic, name, every }),
             None => repository,
         }
+    }
+
+    /// Describes the events and the rules that had no effect on the state.
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        let unapplied = self.applied_rules.iter().flat_map(|applied| self.fold.unapplied(applied));
+        let mut warnings = Vec::from_iter(unapplied.map(|rule| {
+            let hint = if rule.contains("state.") { "; `+=` needs no first value" } else { "" };
+            format!(
+                "the rule `{rule}` never applied, because a field that it names is missing{hint}"
+            )
+        }));
+        if self.unreadable_count > 0 {
+            let first = self.first_unreadable.as_ref().map(|first| format!(", such as {first}"));
+            let (count, first) = (self.unreadable_count, first.unwrap_or_default());
+            warnings.push(format!("events that could not be read: {count}{first}"));
+        }
+        warnings
     }
 }
 
 impl Aggregate for Folded {
     type Error = FoldError;
 
-    fn apply(&mut self, event: &ConsumedRecord) -> Result<(), FoldError> {
-        let event = Event { partition: event.partition, record: event.view() };
-        self.unused += u64::from(!self.fold.apply(&mut self.json, &event)?);
+    fn apply(&mut self, record: &ConsumedRecord) -> Result<(), FoldError> {
+        self.apply_event(record, &Event::new(record.partition, record.view()))
+    }
+
+    fn reads_decoded_data(&self) -> bool {
+        true
+    }
+
+    fn apply_event(&mut self, record: &ConsumedRecord, event: &Event<'_>) -> Result<(), FoldError> {
+        // The event's time decides whether it belongs to a moment, so an invalid one is reported.
+        event.time_ms();
+        let mut forgotten = BTreeSet::new();
+        let applied = self.applied_rules.as_mut().unwrap_or(&mut forgotten);
+        let error = self.fold.apply(&mut self.json, event, applied)?;
+        if let Some(error) = error.as_ref().or(event.error()) {
+            self.unreadable_count += 1;
+            self.lacks_schema |= matches!(event.error(), Some(EventError::Undecodable(_)));
+            let first = || format!("{}: {}", position(record), cell(Some(&error.to_string())));
+            self.first_unreadable.get_or_insert_with(first);
+        }
+        self.last_event = self.keeps_event.then(|| EventSummary::of(&record.in_binary_mode(event)));
         Ok(())
     }
 
     fn snapshot(&self) -> Option<Bytes> {
-        serde_json::to_vec(&(&self.json, self.unused)).ok().map(Bytes::from)
+        let stored = (&self.json, self.unreadable_count, &self.applied_rules);
+        serde_json::to_vec(&stored).ok().filter(|_| !self.lacks_schema).map(Bytes::from)
     }
 
     fn restored(&self, snapshot: &[u8]) -> Option<Folded> {
-        let (json, unused) = serde_json::from_slice(snapshot).ok()?;
-        Some(Folded { fold: self.fold.clone(), json, unused })
+        let of_release_0_3 = |_| serde_json::from_slice(snapshot).map(|(json, n)| (json, n, None));
+        let (json, unreadable_count, applied_rules) =
+            serde_json::from_slice(snapshot).or_else(of_release_0_3).ok()?;
+        Some(Folded { json, unreadable_count, applied_rules, ..self.clone() })
     }
 }
 
@@ -76,7 +141,7 @@ pub(crate) fn changes<'a>(from: &'a Value, to: &'a Value) -> Vec<Change<'a>> {
     while let Some(change) = open.pop() {
         let sides = || change.from.into_iter().chain(change.to);
         let names = sides().filter_map(Value::as_object).flat_map(|fields| fields.keys());
-        let names = std::collections::BTreeSet::from_iter(names);
+        let names = BTreeSet::from_iter(names);
         if names.is_empty() || !sides().all(Value::is_object) {
             found.extend((change.from != change.to).then_some(change));
             continue;

@@ -17,14 +17,13 @@ mod folded;
 mod input;
 mod interrupts;
 mod json_error;
-mod key_path;
 mod latency;
+mod left_out;
 mod local;
 mod login;
 mod output;
 mod position;
 mod reconfigure;
-mod rfc3339;
 mod upgrade;
 
 use std::process::ExitCode;

@@ -8,11 +8,13 @@ mod snapshot;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_event::{Event, EventError};
 use tokio::time::{Instant, sleep};
 
 use crate::append::AppendOptions;
 use crate::client::Client;
 use crate::error::{AdminError, AppendError, ReadError};
+use crate::events::Parts;
 use crate::key::{KeyVersion, ReadKeyOptions, VersionedRecord};
 use crate::record::{AppendRecord, ConsumedRecord};
 
@@ -30,6 +32,20 @@ pub trait Aggregate: Clone {
     /// # Errors
     /// Return an error if the event cannot be interpreted; the load then fails.
     fn apply(&mut self, event: &ConsumedRecord) -> Result<(), Self::Error>;
+
+    /// Whether [`Aggregate::apply_event`] reads the data of events, so that a node must decode Avro
+    /// and Protobuf first. Default: no.
+    fn reads_decoded_data(&self) -> bool {
+        false
+    }
+
+    /// Like [`Aggregate::apply`], which it calls by default, with the record read as an event.
+    ///
+    /// # Errors
+    /// As [`Aggregate::apply`].
+    fn apply_event(&mut self, record: &ConsumedRecord, _: &Event<'_>) -> Result<(), Self::Error> {
+        self.apply(record)
+    }
 
     /// Serializes the state for a snapshot. The default returns `None`, which disables snapshots.
     fn snapshot(&self) -> Option<Bytes> {
@@ -72,8 +88,10 @@ pub struct Loaded<A> {
     pub version: u64,
     /// Version of the last snapshot that was read or stored for this aggregate; 0 if none.
     pub snapshot_version: u64,
+    /// Set if the next event has an invalid time, and was left out by its record's timestamp.
+    pub invalid_time_next: Option<EventError>,
     key: Bytes,
-    /// The greatest timestamp of the applied events.
+    /// The greatest time of the applied events.
     time_ms: i64,
 }
 
@@ -84,7 +102,7 @@ pub enum Moment {
     Now,
     /// Includes this many events, or all if there are fewer.
     Version(u64),
-    /// Stops before the first event with a later timestamp, in milliseconds since 1970.
+    /// Stops before the first event with a later [time](Event::time_ms), in ms since 1970.
     Time(i64),
 }
 
@@ -153,7 +171,14 @@ impl<A: Aggregate> Repository<A> {
     pub async fn load(&self, key: impl Into<Bytes>, at: Moment) -> Done<Loaded<A>, A> {
         let state = self.empty.clone();
         let key = key.into();
-        let mut loaded = Loaded { state, version: 0, snapshot_version: 0, key, time_ms: i64::MIN };
+        let mut loaded = Loaded {
+            state,
+            version: 0,
+            snapshot_version: 0,
+            invalid_time_next: None,
+            key,
+            time_ms: i64::MIN,
+        };
         let Some(snapshots) = &self.snapshots else {
             return self.advance(&mut loaded, at, |_, _| {}).await.map(|()| loaded);
         };
@@ -187,18 +212,28 @@ impl<A: Aggregate> Repository<A> {
         to: Moment,
         mut applied: impl FnMut(&VersionedRecord, &A),
     ) -> Done<(), A> {
+        loaded.invalid_time_next = None;
         while to.includes(loaded.version + 1, loaded.time_ms) {
             let options = ReadKeyOptions { after_version: loaded.version, ..Default::default() };
             let page = self.client.read_key(&self.topic, loaded.key.clone(), options).await?;
-            for event @ VersionedRecord { version, record } in &page.records {
-                if !to.includes(*version, record.timestamp_ms) {
+            let parts =
+                if self.empty.reads_decoded_data() { Parts::All } else { Parts::Attributes };
+            let records = page.records.iter().map(|versioned| &versioned.record).collect();
+            let reader = self.client.reader_of(parts, &self.topic, records).await?;
+            for versioned @ VersionedRecord { version, record } in &page.records {
+                // A separate reading, so that the aggregate sees only the errors of what it reads.
+                let event = reader.event(record);
+                let time_ms = event.time_ms();
+                if !to.includes(*version, time_ms) {
+                    loaded.invalid_time_next =
+                        event.error().filter(|_| matches!(to, Moment::Time(_))).cloned();
                     return Ok(());
                 }
                 let failed = |error| RepositoryError::Event { version: *version, error };
-                loaded.state.apply(record).map_err(failed)?;
+                loaded.state.apply_event(record, &reader.event(record)).map_err(failed)?;
                 loaded.version = *version;
-                loaded.time_ms = loaded.time_ms.max(record.timestamp_ms);
-                applied(event, &loaded.state);
+                loaded.time_ms = loaded.time_ms.max(time_ms);
+                applied(versioned, &loaded.state);
             }
             if page.next_after().is_none() {
                 break;

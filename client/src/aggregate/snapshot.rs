@@ -1,14 +1,16 @@
 //! Snapshots of aggregates, stored as records in a separate topic (docs/formats/event-index.md).
 //!
-//! A snapshot is used only if its topic id matches (the topic may have been recreated), and if the
-//! key has reached its version.
+//! A snapshot is used only if its topic id matches (the topic may have been recreated), if the
+//! topic maps its events as it did then, and if the key has reached its version.
 
 use std::str::FromStr;
 
 use bytes::Bytes;
 use quipu_batch::Header;
+use quipu_event::Mapping;
 
 use super::{Aggregate, Done, Loaded, Repository, Snapshots};
+use crate::admin::Topic;
 use crate::append::AppendOptions;
 use crate::client::Client;
 use crate::error::{AppendError, ReadError};
@@ -17,6 +19,7 @@ use crate::record::{AppendRecord, ConsumedRecord};
 
 const TOPIC_ID: &str = "snapshot-topic-id";
 const VERSION: &str = "snapshot-version";
+const MAPPING: &str = "snapshot-mapping";
 const TIME: &str = "snapshot-time-ms";
 
 /// Reads and writes the snapshots of one aggregate.
@@ -28,6 +31,8 @@ pub(super) struct SnapshotStore<'a> {
     /// Id of the aggregate's event topic. `version` is the current version of its key there.
     topic_id: String,
     version: u64,
+    /// The text of that topic's [`Mapping`].
+    mapping: String,
 }
 
 impl<A: Aggregate> Repository<A> {
@@ -42,11 +47,13 @@ impl<A: Aggregate> Repository<A> {
         let admin = client.admin();
         let (described, last) =
             tokio::join!(admin.describe_topic(&self.topic), last_of(client, topic, &key));
-        let topic_id = described?.topic_id;
+        let Topic { topic_id, configs, .. } = described?;
+        let mapping =
+            Mapping::of_settings(|name| configs.get(name).map(String::as_str)).to_string();
         let last = last?;
         // Read the version AFTER the snapshot, which may have been stored a moment ago.
         let version = version_of(client, &self.topic, of).await?;
-        Ok(SnapshotStore { client, topic, key, last, topic_id, version })
+        Ok(SnapshotStore { client, topic, key, last, topic_id, version, mapping })
     }
 }
 
@@ -56,21 +63,34 @@ impl SnapshotStore<'_> {
         let last = self.last.as_ref()?;
         let version = number(last, VERSION)?;
         let time_ms = number(last, TIME)?;
-        if last.header(TOPIC_ID)? != self.topic_id.as_bytes() || version > self.version {
+        if last.header(TOPIC_ID)? != self.topic_id.as_bytes()
+            || last.header(MAPPING).unwrap_or_default() != self.mapping.as_bytes()
+            || version > self.version
+        {
             return None;
         }
         let state = empty.state.restored(last.value.as_ref()?)?;
-        Some(Loaded { state, version, snapshot_version: version, key: empty.key.clone(), time_ms })
+        Some(Loaded {
+            state,
+            version,
+            snapshot_version: version,
+            invalid_time_next: None,
+            key: empty.key.clone(),
+            time_ms,
+        })
     }
 
     /// Stores a snapshot. A failure is only logged, because it merely slows the next load.
     pub(super) async fn store<A: Aggregate>(&self, loaded: &mut Loaded<A>) {
         let Some(value) = loaded.state.snapshot() else { return };
-        let headers = vec![
+        let mut headers = vec![
             Header::new(TOPIC_ID, self.topic_id.clone()),
             Header::new(VERSION, loaded.version.to_string()),
             Header::new(TIME, loaded.time_ms.to_string()),
         ];
+        if !self.mapping.is_empty() {
+            headers.push(Header::new(MAPPING, self.mapping.clone()));
+        }
         let record =
             AppendRecord { key: Some(self.key.clone()), headers, ..AppendRecord::new(value) };
         match Box::pin(self.append(record)).await {

@@ -214,4 +214,19 @@ impl Events {
         });
         found.buffered(CONCURRENCY_MAX).try_concat().await
     }
+
+    /// Returns the first events of each partition that no search finds, because their topic's
+    /// `event.id.path` leads into data that can't be read.
+    ///
+    /// # Errors
+    /// As [`Events::get`].
+    pub async fn unreadable(&self) -> Result<Vec<ConsumedRecord>, ReadError> {
+        let sought = &[Sought::Id(Bytes::new())];
+        let found = stream::iter(0..self.partitions.len()).map(|number| async move {
+            let topic_partition = &self.partitions[number];
+            let options = FindOptions::default();
+            Ok(self.client.find_all(topic_partition, sought, options, 0).await?.records)
+        });
+        found.buffered(CONCURRENCY_MAX).try_concat().await
+    }
 }

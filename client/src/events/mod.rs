@@ -1,18 +1,21 @@
 //! Records as events (docs/events.md).
 //!
 //! - `new` builds an event and links it to its cause.
+//! - `reader` reads the attributes and data of an event, in any format.
 //! - `select` reads through a filter.
 //! - `find` searches the indexes of partitions.
 //! - `trace` follows the links from one event.
 
 mod find;
 mod new;
+mod reader;
 mod select;
 mod trace;
 
 use std::ops::Range;
 
 use quipu_batch::Header;
+use quipu_proto::v1::data_client::DataClient;
 use quipu_proto::v1::events_client::EventsClient;
 use quipu_proto::{MESSAGE_BYTES_MAX, v1};
 
@@ -22,10 +25,18 @@ use crate::record::ConsumedRecord;
 
 pub use find::{Events, FindOptions, Found, Sought};
 pub use new::{Cause, NewEvent};
+pub use reader::EventReader;
+pub(crate) use reader::Parts;
+pub use select::LeftOut;
+pub(crate) use select::LeftOutListener;
 pub use trace::Trace;
 
 fn events_client(connection: Connection) -> EventsClient<crate::connections::Channel> {
     EventsClient::new(connection.channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+fn data_client(connection: Connection) -> DataClient<crate::connections::Channel> {
+    DataClient::new(connection.channel).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Converts the events of a response, and checks that they are in order and within `offsets`.

@@ -103,7 +103,8 @@ impl ConsumedRecord {
         self.view().headers.get(name)
     }
 
-    /// Returns the event's id and its links to other events.
+    /// Returns the id and the links that the headers have. For events in other formats, see
+    /// [`Client::event_reader`](crate::Client::event_reader).
     #[must_use]
     pub fn envelope(&self) -> Envelope<'_> {
         Envelope::of(self.view().headers)
@@ -119,7 +120,9 @@ impl ConsumedRecord {
     /// Returns the links that [`ConsumedRecord::caused`] passes on.
     #[must_use]
     pub fn as_cause(&self) -> Cause {
-        let Envelope { id, correlation, trace_parent, .. } = self.envelope();
+        let event = quipu_event::Event::new(self.partition, self.view());
+        let own = event.links();
+        let Envelope { id, correlation, trace_parent, .. } = own.envelope();
         let links = [
             (names::CAUSE, id),
             (names::CORRELATION, correlation.or(id)),
@@ -128,7 +131,7 @@ impl ConsumedRecord {
         Cause(links.map(|(name, value)| (name, value.map(Bytes::copy_from_slice))))
     }
 
-    /// Borrows the record in the form that the crate `quipu-cel` evaluates.
+    /// Borrows the record in the form that [`event::Event`](crate::event::Event) reads.
     #[must_use]
     pub fn view(&self) -> RecordView<'_> {
         RecordView {

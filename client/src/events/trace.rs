@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
+use super::Parts;
 use super::find::{CONCURRENCY_MAX, Events, FindOptions, Sought};
 use crate::error::{CallError, ErrorCode, ReadError};
 use crate::record::ConsumedRecord;
@@ -33,6 +34,8 @@ struct TraceState {
     is_cut: bool,
     /// In the order in which they were found.
     records: Vec<ConsumedRecord>,
+    /// The same in binary mode.
+    events: Vec<ConsumedRecord>,
     /// Keyed by partition index and offset: whether the event's effects belong to the trace too.
     known: BTreeMap<(usize, u64), bool>,
     /// Keyed by partition index. Detects a topic that is recreated during the trace.
@@ -64,6 +67,13 @@ impl Trace {
     #[must_use]
     pub fn records(&self) -> &[ConsumedRecord] {
         &self.state.records
+    }
+
+    /// Returns [`Trace::records`] in CloudEvents' binary mode, so that each has its id and links in
+    /// its [envelope](ConsumedRecord::envelope), and its time as its timestamp.
+    #[must_use]
+    pub fn events(&self) -> &[ConsumedRecord] {
+        &self.state.events
     }
 
     /// Whether the trace was truncated at `count_max` events.
@@ -101,13 +111,16 @@ impl Trace {
             let options = Vec::from_iter(options);
             let count_max = state.count_max;
             let searches = stream::iter(options).enumerate().map(|(number, options)| async move {
-                let found =
-                    events.client.find_all(&events.partitions[number], sought, options, count_max);
-                found.await.map(|found| (number, found))
+                let partition = &events.partitions[number];
+                let found = events.client.find_all(partition, sought, options, count_max).await?;
+                let records = found.records.iter().collect();
+                let reader = events.client.reader_of(Parts::Attributes, &partition.topic, records);
+                let reader = reader.await?;
+                Ok::<_, ReadError>((number, found, reader))
             });
             let mut searches = searches.buffered(CONCURRENCY_MAX);
             while !state.is_cut
-                && let Some((number, found)) = searches.try_next().await?
+                && let Some((number, found, reader)) = searches.try_next().await?
             {
                 if *state.raft_groups.entry(number).or_insert(found.raft_group) != found.raft_group
                 {
@@ -118,7 +131,10 @@ impl Trace {
                     );
                 }
                 reached[number] = reached[number].min(found.next_offset);
-                found.records.into_iter().for_each(|record| state.take(number, record));
+                for record in found.records {
+                    let event = record.in_binary_mode(&reader.event(&record));
+                    state.take(number, record, event);
+                }
             }
         }
         Ok(reached)
@@ -135,13 +151,13 @@ impl TraceState {
             .collect()
     }
 
-    fn take(&mut self, partition: usize, record: ConsumedRecord) {
+    fn take(&mut self, partition: usize, record: ConsumedRecord, event: ConsumedRecord) {
         let is_new = !self.known.contains_key(&(partition, record.offset));
         if is_new && self.records.len() >= self.count_max {
             self.is_cut = true;
             return;
         }
-        let envelope = record.envelope();
+        let envelope = event.envelope();
         let copy = Bytes::copy_from_slice;
         let stories = || envelope.stories().map(copy).map(Sought::Story);
         let is_first = envelope.id == Some(&self.id);
@@ -157,5 +173,6 @@ impl TraceState {
         drop(links);
         self.known.insert((partition, record.offset), leads_on);
         self.records.extend(is_new.then_some(record));
+        self.events.extend(is_new.then_some(event));
     }
 }

@@ -19,11 +19,14 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
+use quipu_batch::RecordView;
 use quipu_batch::{Header, Record};
+use quipu_event::{Attribute, Event};
 use tokio::time::{Instant, timeout_at};
 
 use crate::client::Client;
 use crate::error::{ConnectError, Outcome, ProduceError};
+use crate::events::EventReader;
 use crate::record::ProduceRecord;
 use crate::routing::TopicMetadata;
 use accumulator::Accumulator;
@@ -170,7 +173,9 @@ impl Producer {
         let new_record = NewRecord {
             topic: &record.topic,
             partition_count,
-            partition: record.partition.or_else(|| partition_of(&record, topic_metadata)),
+            partition: record
+                .partition
+                .or_else(|| partition_of(&self.client, &record, topic_metadata)),
             batch_bytes_max,
             record: Record {
                 timestamp_ms,
@@ -269,13 +274,18 @@ impl Drop for Handle {
 }
 
 /// Chooses the partition by key. Without a key, uses the event id if the topic has `ids=unique`.
-fn partition_of(record: &ProduceRecord, topic_metadata: TopicMetadata) -> Option<u32> {
-    let key = match &record.key {
-        Some(key) => &key[..],
-        None if topic_metadata.ids_unique => {
-            quipu_batch::Envelope::of(record.headers[..].into()).id?
-        }
-        None => return None,
-    };
-    Some(topic_metadata.partition_of(key))
+fn partition_of(
+    client: &Client,
+    record: &ProduceRecord,
+    topic_metadata: TopicMetadata,
+) -> Option<u32> {
+    if record.key.is_some() || !topic_metadata.ids_unique {
+        return Some(topic_metadata.partition_of(record.key.as_ref()?));
+    }
+    let mapping = client.shared.routing().mapping(&record.topic);
+    let headers = record.headers[..].into();
+    let view = RecordView { value: record.value.as_deref(), headers, ..RecordView::default() };
+    let no_schemas = EventReader::default();
+    let event = Event::of_topic(0, view, &mapping, &no_schemas);
+    Some(topic_metadata.partition_of(&event.attribute(Attribute::Id)?))
 }

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use quipu_batch::Header;
+use quipu_event::Path;
 
 use super::values;
 use crate::cloudevents::is_reserved_header;
-use crate::key_path::KeyPath;
 use crate::output::template;
 
 /// Append records from stdin or a file
@@ -18,12 +18,16 @@ use crate::output::template;
 /// appended all the same. At a line that is not a record the command stops; the records before it
 /// are appended.
 #[derive(Debug, clap::Args)]
+#[command(group(clap::ArgGroup::new("keyed").args(["key", "key_path", "key_delimiter"])))]
 pub(crate) struct AppendArgs {
     /// Name of the topic
     pub(crate) topic: String,
-    /// Format of the input
-    #[arg(short, long, value_name = "FORM", default_value = "lines")]
-    pub(crate) input: InputArg,
+    /// Format of the input [default: lines, or array if the first line only opens one]
+    #[arg(short, long, value_name = "FORM")]
+    pub(crate) input: Option<InputArg>,
+    /// With -i csv: the character between cells, if it is not to be detected; \t is a tab
+    #[arg(long, value_name = "CHARACTER")]
+    pub(crate) separator: Option<Delimiter>,
     /// The same as -i cloudevents
     #[arg(long, conflicts_with = "input")]
     pub(crate) cloudevents: bool,
@@ -38,7 +42,7 @@ pub(crate) struct AppendArgs {
     pub(crate) key: Option<String>,
     /// Path of the key in each JSON line, such as .subject or .data.id
     #[arg(long, value_name = "PATH", conflicts_with = "key")]
-    pub(crate) key_path: Option<KeyPath>,
+    pub(crate) key_path: Option<Path>,
     /// Text between key and value on each line; \t is a tab
     #[arg(short = 'K', long, value_name = "TEXT",
         conflicts_with_all = ["key", "key_path", "time_path"])]
@@ -46,9 +50,10 @@ pub(crate) struct AppendArgs {
     /// Header of all records, NAME=VALUE or "NAME: VALUE"; may be repeated
     #[arg(short = 'H', long = "header", value_name = "HEADER")]
     pub(crate) headers: Vec<HeaderArg>,
-    /// Path of the timestamp in each JSON line: RFC 3339, or milliseconds since 1970
+    /// Path of the timestamp in each JSON line: RFC 3339, or seconds, milliseconds or microseconds
+    /// since 1970
     #[arg(long, value_name = "PATH")]
-    pub(crate) time_path: Option<KeyPath>,
+    pub(crate) time_path: Option<Path>,
     /// Store null instead of an empty value
     #[arg(short = 'Z', long)]
     pub(crate) empty_as_null: bool,
@@ -64,9 +69,9 @@ pub(crate) struct AppendArgs {
     /// Append all records as one atomic batch, only if the partition ends at this offset
     #[arg(long, value_name = "OFFSET", requires = "partition")]
     pub(crate) expect_end: Option<u64>,
-    /// Append all records as one atomic batch, only if the key has this version (0: never written).
-    /// The topic needs keys=indexed
-    #[arg(long, value_name = "VERSION", requires = "key")]
+    /// Append all records as one atomic batch, only if their key has this version (0: never
+    /// written). The topic needs keys=indexed
+    #[arg(long, value_name = "VERSION", requires = "keyed")]
     pub(crate) expect_version: Option<u64>,
     /// How long to try to append a record, up to 24h, or `unlimited`. If given, also how long to
     /// wait for the cluster [default: 2m]
@@ -90,6 +95,10 @@ pub(crate) enum InputArg {
     Lines,
     /// One record per line, with every byte up to the line feed
     Raw,
+    /// One record for each element of a JSON array
+    Array,
+    /// A table with a header, as spreadsheets save it: each row becomes a JSON object
+    Csv,
     /// Records as `quipu read -o json` prints them, with their partitions, keys, headers and
     /// timestamps
     Json,
@@ -140,7 +149,7 @@ impl std::str::FromStr for HeaderArg {
 
 impl AppendArgs {
     pub(crate) fn form(&self) -> InputArg {
-        if self.cloudevents { InputArg::Cloudevents } else { self.input }
+        if self.cloudevents { InputArg::Cloudevents } else { self.input.unwrap_or(InputArg::Lines) }
     }
 
     /// Rejects flag combinations that depend on the input format, which clap can't express.
@@ -154,11 +163,16 @@ impl AppendArgs {
         if form == InputArg::Json && (has_key || self.time_path.is_some()) {
             return Err("with -i json each record has its own key and time");
         }
+        if self.separator.as_ref().is_some_and(|one| form != InputArg::Csv || one.0.len() > 1) {
+            return Err("--separator goes with -i csv, and is one ASCII character");
+        }
         if self.repartition && form != InputArg::Json {
             return Err("--repartition goes with -i json; other inputs name no partitions");
         }
         if self.key_delimiter.is_some() && !is_lines {
-            return Err("-K goes with lines of text, not with -i json, cloudevents or whole");
+            return Err(
+                "-K goes with lines of text, not with -i array, csv, json, cloudevents or whole",
+            );
         }
         if self.empty_as_null && !is_lines && form != InputArg::Whole {
             return Err("-Z goes with text; JSON has a null of its own");

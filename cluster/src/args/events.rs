@@ -11,7 +11,11 @@ use crate::position::{self, EPOCH_MS_MIN, PositionError};
 /// Help text of `--where`.
 pub(super) const FILTER_HELP: &str = "Only events for which this CEL expression is true, such as \
     'type == \"order.paid\" && data.amount > 100'. It can name id, source, type, subject, time, \
-    key, headers, data, partition and offset";
+    key, headers, data, partition, offset and timestamp";
+
+/// Help text of `--decode`.
+pub(super) const DECODE_HELP: &str = "Print each event's data as its value, Avro and Protobuf as \
+    JSON, its attributes as headers, and its time as its timestamp";
 
 /// Where an id is looked for.
 #[derive(Debug, clap::Args)]
@@ -31,6 +35,8 @@ pub(crate) struct GetArgs {
     /// Format of the printed record, as for `quipu read`
     #[arg(short, long, value_name = "FORMAT")]
     pub(crate) format: Option<Template>,
+    #[arg(long, help = DECODE_HELP)]
+    pub(crate) decode: bool,
 }
 
 /// Show what led to an event, and what it led to

@@ -28,6 +28,8 @@ pub(crate) struct ReadArgs {
     #[arg(short = 'w', long = "where", value_name = "FILTER", value_parser = super::events::filter,
         help = super::events::FILTER_HELP)]
     pub(crate) filter: Option<String>,
+    #[arg(long, help = super::events::DECODE_HELP)]
+    pub(crate) decode: bool,
     /// Where to start
     #[arg(long, value_name = "POSITION", default_value = "earliest", allow_hyphen_values = true,
         value_parser = position::parse_now, long_help = format!(

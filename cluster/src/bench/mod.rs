@@ -4,10 +4,11 @@
 //! - `target`: the cluster under test, by default a temporary one;
 //! - `load`, `steady`, `pace`, `chunk`, `payload`: load generation;
 //! - `meter`: throughput and latency; `sample`: resource use;
-//! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`, `keys`: the
-//!   benchmarks;
+//! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`, `keys`,
+//!   `aggregates`: the benchmarks;
 //! - `figure`, `report`, `plot`: output.
 
+mod aggregates;
 mod append;
 mod chunk;
 mod disk;
@@ -56,6 +57,7 @@ async fn run_one(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<(
         BenchCommand::Failover(args) => failover::run(global, &args).await,
         BenchCommand::Events(args) => events::run(global, &args).await,
         BenchCommand::Keys(args) => keys::run(global, &args).await,
+        BenchCommand::Aggregates(args) => aggregates::run(global, &args).await,
         BenchCommand::Idle(args) => idle::run(global, &args).await,
         BenchCommand::Disk(args) => disk::run(global, &args).await,
         BenchCommand::Groups(args) => groups::run(global, &args).await,

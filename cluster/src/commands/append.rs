@@ -3,25 +3,26 @@
 //! A pipe may stay open for months, so problems are reported when they occur: invalid input here,
 //! and rejected records and stalls in `crate::deliveries`.
 
+mod versions;
+
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
 use quipu_client::{
-    AppendOptions, AppendRecord, Client, Compression, KeyVersion, ProduceRecord, Producer,
-    ProducerConfig,
+    AppendRecord, Client, Compression, ProduceRecord, Producer, ProducerConfig, Topic,
 };
 use tokio::io::{AsyncBufRead, BufReader};
 use tokio::time::{Instant, sleep, timeout};
 
+use self::versions::{append_if, version_after};
 use crate::args::{AppendArgs, CompressionArg, GlobalArgs, InputArg};
 use crate::commands::{connect, is_json, offsets};
-use crate::deliveries::{Deliveries, OffsetSpan, STALL_REPORT_AFTER, Summary, Tally};
+use crate::deliveries::{Deliveries, STALL_REPORT_AFTER, Summary, Tally};
 use crate::failure::{self, CommandError, usage};
 use crate::input::{Input, InputError, Parsed, Placement, record_of};
 use crate::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
-use crate::latency::{Latencies, per_second, seconds};
 use crate::output::live::progress;
 use crate::output::table::{Column, grouped, table};
 use crate::output::{note, print, print_error, print_json};
@@ -40,16 +41,21 @@ pub(super) async fn run(global: &GlobalArgs, args: AppendArgs) -> anyhow::Result
     }
     let mut interrupts = Interrupts::listen()?;
     let input = open(args.file.as_deref()).await?;
-    let records = Records { input: Input::new(input, &args), args: &args, consumed: 0, blank: 0 };
-    let client = tokio::select! {
+    let extension = args.file.as_deref().and_then(Path::extension).filter(|_| args.input.is_none());
+    if extension.is_some_and(|extension| extension.eq_ignore_ascii_case("csv")) {
+        note("each line becomes a record as it is; -i csv makes JSON objects of a table's rows");
+    }
+    let input = Input::new(input, &args);
+    let records = Records { input, args: &args, consumed: 0, blank: 0, keys: Keys::None };
+    let (client, topic) = tokio::select! {
         client = connect_with_retry(global, &args) => client?,
         () = interrupts.next() => return Err(CommandError::Interrupted.into()),
     };
     if args.expect_end.is_none() && args.expect_version.is_none() {
-        return append_all(global, &client, records, interrupts).await;
+        return append_all(global, &client, &topic, records, interrupts).await;
     }
     tokio::select! {
-        ended = append_if(global, &client, records) => ended,
+        ended = append_if(global, &client, &topic, records) => ended,
         () = interrupts.next() => Err(CommandError::Interrupted.into()),
     }
 }
@@ -65,7 +71,10 @@ async fn open(file: Option<&Path>) -> anyhow::Result<Bytestream> {
 }
 
 /// Connects to the cluster, retrying for up to `--delivery-timeout` if that is given.
-async fn connect_with_retry(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Client> {
+async fn connect_with_retry(
+    global: &GlobalArgs,
+    args: &AppendArgs,
+) -> anyhow::Result<(Client, Topic)> {
     let retry_timeout = args.delivery_timeout.unwrap_or_default();
     let began = Instant::now();
     let mut is_reported = false;
@@ -83,7 +92,7 @@ async fn connect_with_retry(global: &GlobalArgs, args: &AppendArgs) -> anyhow::R
 
 /// Connects and checks that the topic exists, so that an unknown topic is one error instead of one
 /// per line.
-async fn connect_once(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<Client> {
+async fn connect_once(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<(Client, Topic)> {
     let connecting = async {
         let client = connect(global).await?;
         match args.partition {
@@ -94,7 +103,8 @@ async fn connect_once(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<
                 client.partition_count(&args.topic).await?;
             }
         }
-        Ok(client)
+        let topic = client.admin().describe_topic(&args.topic).await?;
+        Ok((client, topic))
     };
     let mut connecting = std::pin::pin!(connecting);
     if let Ok(found) = timeout(STALL_REPORT_AFTER, &mut connecting).await {
@@ -112,6 +122,16 @@ struct Records<'a> {
     consumed: u64,
     /// Empty lines that became records.
     blank: u64,
+    keys: Keys,
+}
+
+/// The keys of the records so far.
+enum Keys {
+    /// There was no record yet.
+    None,
+    One(Bytes),
+    /// They differ, or a record has none.
+    Several,
 }
 
 impl Records<'_> {
@@ -123,11 +143,21 @@ impl Records<'_> {
                     .map_err(|error| InputError::new(item.line, failure::text(&error)))?;
                 self.consumed += 1;
                 self.blank += u64::from(item.bytes.is_empty());
+                match (&self.keys, &record.record.key) {
+                    (Keys::None, Some(key)) => self.keys = Keys::One(key.clone()),
+                    (Keys::One(first), Some(key)) if first == key => {}
+                    _ => self.keys = Keys::Several,
+                }
                 return Ok(Some((item.line, record)));
             }
             self.consumed += 1;
         }
         Ok(None)
+    }
+
+    /// The key of all records, if they have the same.
+    fn only_key(&self) -> Option<Bytes> {
+        if let Keys::One(key) = &self.keys { Some(key.clone()) } else { None }
     }
 
     /// Warns of likely mistakes: empty input from a failed export, or blank lines left by an
@@ -155,6 +185,7 @@ enum End {
 async fn append_all(
     global: &GlobalArgs,
     client: &Client,
+    topic: &Topic,
     mut records: Records<'_>,
     mut interrupts: Interrupts,
 ) -> anyhow::Result<()> {
@@ -167,10 +198,7 @@ async fn append_all(
         delivery_timeout: args.delivery_timeout.unwrap_or(defaults.delivery_timeout),
         ..defaults
     })?;
-    let mut placement = tokio::select! {
-        placement = placement(client, args) => placement?,
-        () = interrupts.next() => return Err(CommandError::Interrupted.into()),
-    };
+    let mut placement = placement(topic, args);
     let bar = progress(None);
     let deliveries = Deliveries::start(client.clone(), bar.clone());
     let started = Instant::now();
@@ -200,9 +228,13 @@ async fn append_all(
     };
     let tally = if is_settled { deliveries.finish().await } else { deliveries.abandon().await };
     bar.finish_and_clear();
-    report(global, &tally.summary(started.elapsed()))?;
+    let mut summary = tally.summary(started.elapsed());
+    if !matches!(end, End::Interrupted) {
+        summary.version = version_after(client, topic, records.only_key(), &summary).await;
+    }
+    report(global, &summary)?;
     if tally.repeated > 0 {
-        note(&format!("sent more than once, and stored once: {}", grouped(tally.repeated)));
+        note_repeats(topic, &grouped(tally.repeated));
     }
     if let Some(mismatch) = placement.as_ref().and_then(Placement::mismatch) {
         note(&mismatch);
@@ -231,13 +263,21 @@ fn conclude(end: &End, records: &Records<'_>, tally: &Tally) -> anyhow::Result<(
 }
 
 /// Returns the mapping that restores exported records to their partitions, if it applies.
-async fn placement(client: &Client, args: &AppendArgs) -> anyhow::Result<Option<Placement>> {
-    if args.form() != InputArg::Json || args.repartition || args.partition.is_some() {
-        return Ok(None);
+fn placement(topic: &Topic, args: &AppendArgs) -> Option<Placement> {
+    let applies = args.form() == InputArg::Json && !args.repartition && args.partition.is_none();
+    let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+    applies.then(|| Placement::new(count, has_setting(topic, "keys", "indexed")))
+}
+
+fn has_setting(topic: &Topic, name: &str, value: &str) -> bool {
+    topic.configs.get(name).is_some_and(|set| set == value)
+}
+
+fn note_repeats(topic: &Topic, count: &str) {
+    note(&format!("sent more than once, and stored once: {count}"));
+    if has_setting(topic, "ids", "unique") && !has_setting(topic, "ids.scope", "source") {
+        note("this topic compares only ids, so events of different sources can count as repeats");
     }
-    let topic = client.admin().describe_topic(&args.topic).await?;
-    let has_key_index = topic.configs.get("keys").is_some_and(|keys| keys == "indexed");
-    Ok(Some(Placement::new(client.partition_count(&args.topic).await?, has_key_index)))
 }
 
 /// Sends records to the producer until the input ends or an interrupt arrives.
@@ -279,65 +319,6 @@ async fn send_all(
     Ok(End::Interrupted)
 }
 
-/// Appends all records as one atomic batch, if the expected end offset and key version match.
-async fn append_if(
-    global: &GlobalArgs,
-    client: &Client,
-    mut input: Records<'_>,
-) -> anyhow::Result<()> {
-    let args = input.args;
-    let key = args.key.as_deref().unwrap_or_default();
-    let partition = match args.partition {
-        Some(partition) => partition,
-        None => client.partition_of_key(&args.topic, key.as_bytes()).await?,
-    };
-    let version = |version| KeyVersion::new(key.to_owned(), version);
-    let condition = AppendOptions {
-        expect_end_offset: args.expect_end,
-        expect_versions: args.expect_version.map(version).into_iter().collect(),
-        compression: compression(args.compression),
-        ..Default::default()
-    };
-    let mut records = Vec::new();
-    let mut bytes = 0;
-    while let Some((line, Parsed { record, .. })) = input.next().await? {
-        bytes += record.value.as_ref().map_or(0, Bytes::len);
-        if bytes > quipu_batch::DECOMPRESSED_BYTES_MAX {
-            anyhow::bail!(
-                "an append on a condition is one batch, and from line {line} on there is more \
-                 than a batch can hold; nothing was appended"
-            );
-        }
-        records.push(record);
-    }
-    if records.is_empty() {
-        anyhow::bail!("there are no records to append");
-    }
-    let started = Instant::now();
-    let appended = client.append(&args.topic, partition, records, condition).await?;
-    let elapsed = started.elapsed();
-    if appended.duplicate {
-        note("sent more than once, and stored once: all of them");
-    }
-    let count = u64::from(appended.record_count);
-    let mut latencies = Latencies::new();
-    latencies.record(elapsed);
-    let span = appended
-        .base_offset
-        .map(|first| (partition.to_string(), OffsetSpan { first, last: first + count - 1 }));
-    let summary = Summary {
-        records: count,
-        acked: count,
-        failed: 0,
-        partitions: span.into_iter().collect(),
-        seconds: seconds(elapsed),
-        records_per_s: per_second(count, elapsed),
-        p50_ms: latencies.percentile_ms(0.5),
-        p99_ms: latencies.percentile_ms(0.99),
-    };
-    report(global, &summary)
-}
-
 pub(super) fn compression(arg: CompressionArg) -> Compression {
     match arg {
         CompressionArg::None => Compression::None,
@@ -374,6 +355,7 @@ fn summary_text(summary: &Summary) -> String {
         });
         text.push_str(&table(&columns, rows));
     }
+    text.extend(summary.version.map(|version| format!("version {version}\n")));
     text
 }
 
@@ -393,6 +375,7 @@ mod tests {
 
     use super::*;
     use crate::args::{Cli, Command};
+    use crate::deliveries::OffsetSpan;
 
     fn args(line: &str) -> AppendArgs {
         let cli = Cli::try_parse_from(line.split_whitespace()).unwrap();
@@ -438,6 +421,7 @@ mod tests {
             records_per_s: 14_445.2,
             p50_ms: 3.1,
             p99_ms: 12.4,
+            version: None,
         };
         expect![[r#"
             records 12,134, acked 12,134, failed 0

@@ -20,6 +20,7 @@ use crate::commands::printer::{self, Printer};
 use crate::commands::read::MALFORMED_ADVICE;
 use crate::failure::CommandError;
 use crate::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
+use crate::left_out::LeftOutReport;
 use crate::output::reader::PipeReader;
 use crate::output::{PipeClosedError, note};
 
@@ -28,6 +29,7 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
     let mut printer = Printer::new(format, args.count);
     let mut interrupts = Interrupts::listen()?;
     let client = connect(global).await?;
+    let _left_out = LeftOutReport::of(&client);
     let config = GroupConfig {
         instance_id: args.instance.clone(),
         client: format!("quipu consume, process {}", std::process::id()),

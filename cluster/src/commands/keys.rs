@@ -1,12 +1,13 @@
 //! `quipu keys` and `quipu read --key`: lists the keys of a topic, and prints the records of one.
 
-use quipu_cel::{Event, Filter};
-use quipu_client::{Client, KeyVersion, ReadError, ReadKeyOptions, VersionedRecord};
+use quipu_cel::Filter;
+use quipu_client::{Client, EventReader, KeyVersion, ReadError, ReadKeyOptions, VersionedRecord};
 
 use crate::args::{GlobalArgs, KeysArgs, LevelArg, ReadArgs};
 use crate::commands::printer::Printer;
 use crate::commands::{connect, is_json, offsets, read};
 use crate::failure::usage;
+use crate::left_out::LeftOutReport;
 use crate::output::record::push_bytes;
 use crate::output::{note, print};
 
@@ -42,7 +43,8 @@ pub(super) async fn read(
     client: &Client,
     args: &ReadArgs,
     key: &str,
-    printer: Printer,
+    printer: &mut Printer,
+    left_out: &LeftOutReport,
 ) -> anyhow::Result<()> {
     if args.partitions.len() > 1 {
         return usage("all records of a key are in one partition; name at most one with -p");
@@ -55,7 +57,7 @@ pub(super) async fn read(
         ..ReadKeyOptions::default()
     };
     let filter = args.filter.as_deref().map(Filter::new).transpose()?;
-    let mut reader = KeyReader { client, args, key, filter, printer };
+    let mut reader = KeyReader { client, args, key, filter, printer, left_out };
     let read =
         if args.backward { reader.backward(options).await } else { reader.forward(options).await };
     read.map_err(|error| match error.downcast_ref() {
@@ -71,7 +73,8 @@ struct KeyReader<'a> {
     args: &'a ReadArgs,
     key: &'a str,
     filter: Option<Filter>,
-    printer: Printer,
+    printer: &'a mut Printer,
+    left_out: &'a LeftOutReport,
 }
 
 impl KeyReader<'_> {
@@ -79,7 +82,7 @@ impl KeyReader<'_> {
         while !self.printer.is_done() {
             let key = self.key.to_owned();
             let page = self.client.read_key(&self.args.topic, key, options.clone()).await?;
-            self.print(&page.records, page.version)?;
+            self.print(&page.records, page.version).await?;
             let Some(after_version) = page.next_after() else { break };
             options.after_version = after_version;
         }
@@ -95,24 +98,38 @@ impl KeyReader<'_> {
             let topic = &self.args.topic;
             let page = self.client.read_key_backward(topic, key, before, count, options.clone());
             let page = page.await?;
-            self.print(&page.records, page.version)?;
+            self.print(&page.records, page.version).await?;
             let Some(next) = page.next else { break };
             before = Some(next);
         }
         Ok(())
     }
 
-    fn print(&mut self, records: &[VersionedRecord], version: u64) -> anyhow::Result<()> {
+    async fn print(&mut self, records: &[VersionedRecord], version: u64) -> anyhow::Result<()> {
         if version == 0 {
             note(&format!("topic {} has no key {:?}", self.args.topic, self.key));
         }
-        for versioned in records {
-            let record = &versioned.record;
-            let event = Event { partition: record.partition, record: record.view() };
-            let verdict = self.filter.as_ref().map(|filter| filter.evaluate(&event)).transpose()?;
-            if verdict.is_none_or(|verdict| verdict.is_wanted) {
-                self.printer.print_versioned(std::slice::from_ref(versioned))?;
+        let reader = if self.filter.is_some() || self.args.decode {
+            self.client
+                .event_reader(&self.args.topic, records.iter().map(|one| &one.record))
+                .await?
+        } else {
+            EventReader::default()
+        };
+        for VersionedRecord { version, record } in records {
+            if let Some(filter) = &self.filter {
+                let verdict = filter.evaluate(&reader.event(record))?;
+                self.left_out.add(record, &verdict.outcome);
+                if !verdict.is_wanted() {
+                    continue;
+                }
             }
+            let record = if self.args.decode {
+                self.printer.decoded(&reader, record)
+            } else {
+                record.clone()
+            };
+            self.printer.print_versioned(&[VersionedRecord { version: *version, record }])?;
         }
         self.printer.flush()
     }

@@ -3,13 +3,15 @@
 use std::io::Write as _;
 
 use anyhow::Context as _;
-use quipu_client::{ConsumedRecord, VersionedRecord};
+use quipu_client::{Client, ConsumedRecord, EventReader, VersionedRecord};
 
 use crate::args::OutputForm;
 use crate::failure::usage;
-use crate::output::PipeClosedError;
+use crate::left_out::position;
+use crate::output::event::cell;
 use crate::output::record::RecordFormat;
 use crate::output::template::Template;
+use crate::output::{PipeClosedError, note};
 
 /// The output buffer is flushed when it reaches this size.
 const OUT_BYTES: usize = 256 << 10;
@@ -40,16 +42,57 @@ pub(super) struct Printer {
     /// Records that may still be printed; `None` is unlimited.
     left: Option<u64>,
     out: Vec<u8>,
+    has_printed: bool,
+    has_noted_undecodable: bool,
 }
 
 impl Printer {
     /// Creates a printer for at most `count` records.
     pub(super) fn new(format: RecordFormat, count: Option<u64>) -> Printer {
-        Printer { format, left: count, out: Vec::new() }
+        Printer {
+            format,
+            left: count,
+            out: Vec::new(),
+            has_printed: false,
+            has_noted_undecodable: false,
+        }
     }
 
     pub(super) fn is_done(&self) -> bool {
         self.left == Some(0)
+    }
+
+    pub(super) fn has_printed(&self) -> bool {
+        self.has_printed
+    }
+
+    /// Replaces records by their events in binary mode, for `--decode`.
+    pub(super) async fn decode(
+        &mut self,
+        client: &Client,
+        records: &mut [ConsumedRecord],
+    ) -> anyhow::Result<()> {
+        for of_topic in records.chunk_by_mut(|a, b| a.topic == b.topic) {
+            let reader = client.event_reader(&of_topic[0].topic, &*of_topic).await?;
+            of_topic.iter_mut().for_each(|record| *record = self.decoded(&reader, record));
+        }
+        Ok(())
+    }
+
+    /// Names the first record that can't be decoded.
+    pub(super) fn decoded(
+        &mut self,
+        reader: &EventReader,
+        record: &ConsumedRecord,
+    ) -> ConsumedRecord {
+        let event = reader.event(record);
+        let decoded = record.in_binary_mode(&event);
+        if let Some(error) = event.error()
+            && !std::mem::replace(&mut self.has_noted_undecodable, true)
+        {
+            note(&format!("can't decode {}: {}", position(record), cell(Some(&error.to_string()))));
+        }
+        decoded
     }
 
     pub(super) fn print(&mut self, records: &[ConsumedRecord]) -> anyhow::Result<()> {
@@ -69,9 +112,8 @@ impl Printer {
             if self.is_done() {
                 return Ok(());
             }
-            self.format.print(record, version, &mut self.out).with_context(|| {
-                format!("{}/{}:{}", record.topic, record.partition, record.offset)
-            })?;
+            self.format.print(record, version, &mut self.out).with_context(|| position(record))?;
+            self.has_printed = true;
             self.left = self.left.map(|left| left - 1);
             if self.out.len() >= OUT_BYTES {
                 self.flush()?;

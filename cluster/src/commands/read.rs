@@ -20,6 +20,7 @@ use tokio::time::Instant;
 use crate::args::{DEFAULT_FORMAT, GlobalArgs, KEY_FORMAT, LevelArg, OnGap, ReadArgs};
 use crate::commands::printer::{self, Printer};
 use crate::commands::{connect, keys, offsets};
+use crate::left_out::LeftOutReport;
 use crate::output::note;
 
 /// Fetched batches queued for printing, over all partitions. Each holds about [`FETCH_BYTES`].
@@ -45,14 +46,17 @@ pub(super) async fn run(global: &GlobalArgs, args: ReadArgs) -> anyhow::Result<(
     let format = printer::format(global.output, args.format.as_ref(), default)?;
     let client = connect(global).await?;
     let partitions = offsets::partitions(&client, &args.topic, &args.partitions).await?;
-    let printer = Printer::new(format, args.count);
-    if let Some(key) = &args.key {
-        return keys::read(&client, &args, key, printer).await;
+    let printer = &mut Printer::new(format, args.count);
+    let left_out = LeftOutReport::of(&client);
+    match &args.key {
+        Some(key) => keys::read(&client, &args, key, printer, &left_out).await?,
+        None if args.follow => follow(&client, &args, &partitions, printer).await?,
+        None => read_to_end(&client, &args, &partitions, printer).await?,
     }
-    if args.follow {
-        return follow(&client, &args, &partitions, printer).await;
+    if !printer.has_printed() {
+        left_out.explain_empty_result();
     }
-    read_to_end(&client, &args, &partitions, printer).await
+    Ok(())
 }
 
 pub(super) fn level(arg: LevelArg) -> ReadLevel {
@@ -67,7 +71,7 @@ async fn read_to_end(
     client: &Client,
     args: &ReadArgs,
     partitions: &[u32],
-    mut printer: Printer,
+    printer: &mut Printer,
 ) -> anyhow::Result<()> {
     let level = level(args.level.unwrap_or(LevelArg::Linearizable));
     // Resolve all ranges BEFORE reading, so that they end where the log ended at the command's
@@ -110,7 +114,7 @@ async fn read_to_end(
     drop(queue);
 
     while !printer.is_done() {
-        let records = match fetched.try_recv() {
+        let mut records = match fetched.try_recv() {
             Ok(records) => records,
             Err(_) => {
                 // Flush before blocking, so that output is not delayed while the queue is empty.
@@ -119,6 +123,9 @@ async fn read_to_end(
                 records
             }
         };
+        if args.decode {
+            printer.decode(client, &mut records).await?;
+        }
         printer.print(&records)?;
     }
     // Print the records read before a failure, and only then report it.
@@ -267,7 +274,7 @@ async fn follow(
     client: &Client,
     args: &ReadArgs,
     partitions: &[u32],
-    mut printer: Printer,
+    printer: &mut Printer,
 ) -> anyhow::Result<()> {
     let config = ConsumerConfig {
         level: level(args.level.unwrap_or(LevelArg::Committed)),
@@ -294,7 +301,7 @@ async fn follow(
     }
     while !printer.is_done() {
         let Some(records) = consumer.next_batch().await else { break };
-        let records = match records {
+        let mut records = match records {
             Err(error) if error.retriable() => {
                 note(&format!("{error}; trying again"));
                 continue;
@@ -306,6 +313,9 @@ async fn follow(
             }
             records => records?,
         };
+        if args.decode {
+            printer.decode(client, &mut records).await?;
+        }
         printer.print(&records)?;
         // Flush each batch, because the user is waiting for it.
         printer.flush()?;

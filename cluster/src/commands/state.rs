@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, anyhow, ensure};
 use quipu_cel::Fold;
-use quipu_client::{Loaded, Moment, Repository, VersionedRecord};
+use quipu_client::{Client, Loaded, Moment, ReadKeyOptions, VersionedRecord};
 use serde_json::{Value, json};
 
 use crate::args::{FoldArgs, GlobalArgs, SpanArgs, StateArgs};
@@ -19,10 +19,13 @@ use crate::output::{note, print, print_json, print_line};
 
 pub(super) async fn state(global: &GlobalArgs, args: StateArgs) -> anyhow::Result<()> {
     let at = args.at.or(args.at_version.map(Moment::Version)).unwrap_or(Moment::Now);
-    let loaded = repository(global, &args.of).await?.load(args.of.key.clone(), at).await?;
-    check_reached(&loaded, at, &args.of)?;
-    let Loaded { state: Folded { json: state, unused, .. }, version, .. } = loaded;
-    note_unused(unused);
+    let empty = empty_state(&args.of).await?;
+    let client = connect(global).await?;
+    let repository = empty.repository(&client, &args.of.topic, args.of.snapshots.clone());
+    let loaded = repository.load(args.of.key.clone(), at).await?;
+    check_reached(&client, &loaded, at, &args.of).await?;
+    warn(&loaded);
+    let (state, version) = (loaded.state.json, loaded.version);
     if is_json(global) {
         return print_json(&json!({ "key": args.of.key, "version": version, "state": state }));
     }
@@ -33,13 +36,11 @@ pub(super) async fn state(global: &GlobalArgs, args: StateArgs) -> anyhow::Resul
 pub(super) async fn history(global: &GlobalArgs, args: SpanArgs) -> anyhow::Result<()> {
     let mut rows = Vec::new();
     let mut printed = Ok(());
-    let each = |event: &VersionedRecord, changes: Vec<Change<'_>>| {
-        let version = event.version;
-        let event = EventSummary::of(&event.record);
+    let each = |version: u64, event: &EventSummary, changes: Vec<Change<'_>>| {
         if !is_json(global) {
             let fields = Vec::from_iter(changes.iter().map(field)).join(", ");
             let [kind, id] = [&event.kind, &event.id].map(|text| cell(text.as_ref()));
-            rows.push(vec![version.to_string(), event.time, kind, id, fields]);
+            rows.push(vec![version.to_string(), event.time.clone(), kind, id, fields]);
         } else if printed.is_ok() {
             printed =
                 print_json(&json!({ "version": version, "event": event, "changes": changes }));
@@ -52,8 +53,8 @@ pub(super) async fn history(global: &GlobalArgs, args: SpanArgs) -> anyhow::Resu
 
 pub(super) async fn diff(global: &GlobalArgs, args: SpanArgs) -> anyhow::Result<()> {
     let mut last_changes = BTreeMap::new();
-    let each = |event: &VersionedRecord, changes: Vec<Change<'_>>| {
-        let author = || (event.version, EventSummary::of(&event.record));
+    let each = |version: u64, event: &EventSummary, changes: Vec<Change<'_>>| {
+        let author = || (version, event.clone());
         last_changes.extend(changes.into_iter().map(|change| (change.path, author())));
     };
     let [from, to] = walk(global, &args, each).await?;
@@ -80,34 +81,39 @@ pub(super) async fn diff(global: &GlobalArgs, args: SpanArgs) -> anyhow::Result<
     if is_json(global) { Ok(()) } else { print(table(&columns, rows).as_bytes()) }
 }
 
-/// Calls `each` with the changes of every event in the span. Returns the first and the last state.
+/// Calls `each` with the version, summary and changes of every event in the span. Returns the
+/// first and the last state.
 async fn walk(
     global: &GlobalArgs,
     args: &SpanArgs,
-    mut each: impl FnMut(&VersionedRecord, Vec<Change<'_>>),
+    mut each: impl FnMut(u64, &EventSummary, Vec<Change<'_>>),
 ) -> anyhow::Result<[Value; 2]> {
-    let repository = repository(global, &args.of).await?;
+    let empty = empty_state(&args.of).await?;
+    let client = connect(global).await?;
+    let repository = empty.repository(&client, &args.of.topic, args.of.snapshots.clone());
     let mut loaded = repository.load(args.of.key.clone(), args.from).await?;
-    check_reached(&loaded, args.from, &args.of)?;
+    check_reached(&client, &loaded, args.from, &args.of).await?;
+    loaded.state.keeps_event = true;
     ensure!(!loaded.is_after(args.to), "--from is later than --to");
     let [first, mut last] = [(); 2].map(|()| loaded.state.json.clone());
     let applied = |event: &VersionedRecord, state: &Folded| {
-        each(event, changes(&last, &state.json));
+        let summary = state.last_event.as_ref().expect("the state keeps its event");
+        each(event.version, summary, changes(&last, &state.json));
         last.clone_from(&state.json);
     };
     repository.advance(&mut loaded, args.to, applied).await?;
-    check_reached(&loaded, args.to, &args.of)?;
-    note_unused(loaded.state.unused);
+    check_reached(&client, &loaded, args.to, &args.of).await?;
+    warn(&loaded);
     Ok([first, last])
 }
 
-async fn repository(global: &GlobalArgs, args: &FoldArgs) -> anyhow::Result<Repository<Folded>> {
+/// Returns the state before the first event.
+async fn empty_state(args: &FoldArgs) -> anyhow::Result<Folded> {
     ensure!(args.snapshots.as_ref() != Some(&args.topic), "snapshots need a topic of their own");
-    let fold = match &args.fold {
+    Ok(Folded::new(match &args.fold {
         Some(file) => read_fold(file).await?,
         None => Fold::default(),
-    };
-    Ok(Folded::repository(&connect(global).await?, &args.topic, fold, args.snapshots.clone()))
+    }))
 }
 
 async fn read_fold(file: &Path) -> anyhow::Result<Fold> {
@@ -115,22 +121,34 @@ async fn read_fold(file: &Path) -> anyhow::Result<Fold> {
     Fold::new(&text).map_err(|error| anyhow!("{}: {}", file.display(), error.shown_in(&text)))
 }
 
-fn check_reached(loaded: &Loaded<Folded>, at: Moment, args: &FoldArgs) -> anyhow::Result<()> {
+/// Fails for an unknown key, and for a version that the key does not have. Warns if an invalid
+/// time has decided where the state ends.
+async fn check_reached(
+    client: &Client,
+    loaded: &Loaded<Folded>,
+    at: Moment,
+    args: &FoldArgs,
+) -> anyhow::Result<()> {
     let FoldArgs { topic, key, .. } = args;
     let version = loaded.version;
-    match at {
-        Moment::Now => ensure!(version > 0, "{topic} has no events with the key {key:?}"),
-        Moment::Version(wanted) => {
-            ensure!(version == wanted, "{key:?} has only {version} versions")
-        }
-        Moment::Time(_) => {}
+    if version == 0 {
+        let no_records = ReadKeyOptions { after_version: u64::MAX, ..ReadKeyOptions::default() };
+        let is_known = client.read_key(topic, key.clone(), no_records).await?.version > 0;
+        ensure!(is_known, "{topic} has no events with the key {key:?}");
+    }
+    if let Some(error) = &loaded.invalid_time_next {
+        let (next, error) = (version + 1, cell(Some(&error.to_string())));
+        note(&format!("the state ends before version {next}: {error}, so its timestamp counts"));
+    }
+    if let Moment::Version(wanted) = at {
+        ensure!(version == wanted, "{key:?} has only {version} versions");
     }
     Ok(())
 }
 
-fn note_unused(count: u64) {
-    if count > 0 {
-        note(&format!("events that were left out because their data is no JSON: {count}"));
+fn warn(loaded: &Loaded<Folded>) {
+    if loaded.version > 0 {
+        loaded.state.warnings().iter().for_each(|warning| note(warning));
     }
 }
 

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{anyhow, ensure};
-use quipu_client::{Events, Trace};
+use anyhow::{bail, ensure};
+use quipu_client::{Client, Events, Trace};
 
 use crate::args::{DEFAULT_FORMAT, GetArgs, GlobalArgs, SearchArgs, TraceArgs};
 use crate::commands::printer::{self, Printer};
 use crate::commands::{connect, is_json};
 use crate::failure::usage;
+use crate::left_out::position;
 use crate::output::event::cell;
 use crate::output::trace_tree::{TraceTree, cells};
 use crate::output::{note, print, print_json, print_line};
@@ -18,10 +19,16 @@ const FOLLOW_PAUSE: Duration = Duration::from_millis(250);
 
 pub(super) async fn get(global: &GlobalArgs, args: GetArgs) -> anyhow::Result<()> {
     let format = printer::format(global.output, args.format.as_ref(), DEFAULT_FORMAT)?;
-    let events = events(global, &args.search).await?;
-    let records = events.get(args.search.id.clone()).await?;
-    ensure!(!records.is_empty(), not_found(&events, &args.search));
+    let client = connect(global).await?;
+    let events = events(&client, &args.search).await?;
+    let mut records = events.get(args.search.id.clone()).await?;
+    if records.is_empty() {
+        return not_found(&client, &events, &args.search).await;
+    }
     let mut printer = Printer::new(format, None);
+    if args.decode {
+        printer.decode(&client, &mut records).await?;
+    }
     printer.print(&records)?;
     printer.flush()
 }
@@ -30,12 +37,15 @@ pub(super) async fn trace(global: &GlobalArgs, args: TraceArgs) -> anyhow::Resul
     if args.mermaid && is_json(global) {
         return usage("use either --mermaid or -o, not both");
     }
-    let events = events(global, &args.search).await?;
+    let client = connect(global).await?;
+    let events = events(&client, &args.search).await?;
     let id = &args.search.id;
     let count_max = usize::try_from(args.count)?;
     let mut trace = events.trace(id.clone(), count_max).await?;
-    ensure!(args.follow || !trace.records().is_empty(), not_found(&events, &args.search));
-    let tree = TraceTree::of(trace.records());
+    if !args.follow && trace.records().is_empty() {
+        return not_found(&client, &events, &args.search).await;
+    }
+    let tree = TraceTree::of(trace.events());
     match (is_json(global), args.mermaid) {
         (true, _) => tree.events().try_for_each(print_json)?,
         (false, true) => print(tree.mermaid(id).as_bytes())?,
@@ -57,7 +67,7 @@ async fn print_more(global: &GlobalArgs, trace: &mut Trace) -> anyhow::Result<()
         Err(error) if error.retriable() => note(&format!("{error}; trying again")),
         read => read?,
     }
-    TraceTree::of(&trace.records()[known..]).events().try_for_each(|event| {
+    TraceTree::of(&trace.events()[known..]).events().try_for_each(|event| {
         let cause = cell(event.causationid.as_ref());
         if is_json(global) {
             print_json(event)
@@ -67,8 +77,8 @@ async fn print_more(global: &GlobalArgs, trace: &mut Trace) -> anyhow::Result<()
     })
 }
 
-async fn events(global: &GlobalArgs, args: &SearchArgs) -> anyhow::Result<Events> {
-    let client = connect(global).await?;
+async fn events(client: &Client, args: &SearchArgs) -> anyhow::Result<Events> {
+    ensure!(!args.id.is_empty(), "the id is empty");
     let events = if args.topics.is_empty() {
         client.events().await?
     } else {
@@ -79,9 +89,22 @@ async fn events(global: &GlobalArgs, args: &SearchArgs) -> anyhow::Result<Events
     Ok(events)
 }
 
-fn not_found(events: &Events, args: &SearchArgs) -> anyhow::Error {
+/// Also says whether the event may be among those that can't be read.
+async fn not_found(client: &Client, events: &Events, args: &SearchArgs) -> anyhow::Result<()> {
     let mut topics =
         Vec::from_iter(events.partitions().iter().map(|partition| partition.topic.as_str()));
     topics.dedup();
-    anyhow!("there is no event {:?} in {}", args.id, topics.join(", "))
+    let unreadable = events.unreadable().await?;
+    if let Some(record) = unreadable.first() {
+        let reader = client.event_reader(&record.topic, [record]).await?;
+        let event = reader.event(record);
+        drop(event.links());
+        let (count, reason) = (unreadable.len(), event.error().map(ToString::to_string));
+        note(&format!(
+            "the ids of at least {count} events can't be read, such as {}: {}",
+            position(record),
+            cell(reason.as_ref())
+        ));
+    }
+    bail!("there is no event {:?} in {}", args.id, topics.join(", "))
 }

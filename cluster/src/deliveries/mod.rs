@@ -91,6 +91,9 @@ pub(crate) struct Summary {
     pub(crate) records_per_s: f64,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
+    /// The version of the last record, if all have one key and the topic indexes keys.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<u64>,
 }
 
 impl Deliveries {
@@ -268,6 +271,7 @@ impl Tally {
     /// The summary of an append that took so long.
     pub(crate) fn summary(&self, elapsed: Duration) -> Summary {
         Summary {
+            version: None,
             records: self.records,
             acked: self.acked,
             failed: self.failed(),

@@ -10,8 +10,7 @@ use jiff::Timestamp;
 
 use crate::cloudevents::{self, EventRecord};
 use crate::input::json_values::JsonValues;
-use crate::input::{Item, JSON_BYTES_MAX};
-use crate::key_path::KeyPath;
+use crate::input::{Item, JSON_BYTES_MAX, scalar_at};
 
 /// cluster/data/README.md describes these events and their source.
 const FLIGHTS: &[u8] = include_bytes!("../../data/flights.ndjson.zst");
@@ -55,8 +54,8 @@ pub(crate) fn load(file: Option<&Path>) -> anyhow::Result<Vec<Event>> {
 
 /// Parses the events. Their ids must be unique, or the verdict could not detect duplicates.
 fn parse(text: &[u8]) -> anyhow::Result<Vec<Event>> {
-    let subject: KeyPath = ".subject".parse().expect("it is a path");
-    let id_path: KeyPath = ".id".parse().expect("it is a path");
+    let subject = ".subject".parse().expect("it is a path");
+    let id_path = ".id".parse().expect("it is a path");
     let now_ms = Timestamp::now().as_millisecond();
     let mut events = Vec::new();
     let mut ids = BTreeSet::new();
@@ -70,8 +69,8 @@ fn parse(text: &[u8]) -> anyhow::Result<Vec<Event>> {
         }
         let event = || -> anyhow::Result<Event> {
             let record = cloudevents::record_of_line(line)?;
-            let key = Bytes::from(subject.key_of(line)?);
-            let id = String::from_utf8(id_path.key_of(line)?).context("the id is not UTF-8")?;
+            let key = Bytes::from(scalar_at(&subject, line, "key")?);
+            let id = scalar_at(&id_path, line, "key")?;
             let timestamp_ms = record.timestamp_ms.unwrap_or(now_ms);
             Ok(Event { id, key, timestamp_ms, record })
         };

@@ -40,7 +40,10 @@ enum Expected {
 
 impl<R: AsyncBufRead + Unpin> JsonValues<R> {
     pub(crate) fn new(input: R, limit_bytes: usize) -> JsonValues<R> {
-        let source = Source::new(input, InputKind::Json);
+        JsonValues::of_source(Source::new(input, InputKind::Json), limit_bytes)
+    }
+
+    pub(super) fn of_source(source: Source<R>, limit_bytes: usize) -> JsonValues<R> {
         JsonValues { source, line: 1, nesting: Nesting::Top, limit_bytes }
     }
 
@@ -106,7 +109,7 @@ impl<R: AsyncBufRead + Unpin> JsonValues<R> {
     async fn value(&mut self) -> Result<Item, InputError> {
         let line = self.line;
         let mut text = Vec::new();
-        let mut scan = Scan::default();
+        let mut scan = Scan { is_element: self.nesting != Nesting::Top, ..Scan::default() };
         // An object that is not closed on its first line may be malformed. Validate it each time
         // its line count doubles, so that the error is reported before the whole input is buffered.
         let mut check_at_line = line + 1;
@@ -185,6 +188,8 @@ pub(crate) fn on_one_line(text: &[u8]) -> Vec<u8> {
 /// Tracks nesting and strings to find the end of an object.
 #[derive(Debug, Default)]
 struct Scan {
+    /// The item is an element of an array, and so may be any JSON value.
+    is_element: bool,
     depth: u32,
     in_string: bool,
     is_escaped: bool,
@@ -194,18 +199,24 @@ struct Scan {
 }
 
 impl Scan {
-    /// Returns how many of `bytes` belong to the item. An item that is not an object ends with its
-    /// line.
+    /// Returns how many of `bytes` belong to the item. Outside of an array, an item that is not an
+    /// object ends with its line.
     fn take(&mut self, bytes: &[u8]) -> usize {
         for (index, byte) in bytes.iter().enumerate() {
-            let is_object = self.first.unwrap_or(*byte) == b'{';
-            if *byte == b'\n' && (self.in_string || !is_object) {
+            let first = self.first.unwrap_or(*byte);
+            let has_brackets = first == b'{' || (first == b'[' && self.is_element);
+            let ends_element = self.is_element
+                && !has_brackets
+                && !self.in_string
+                && self.first.is_some()
+                && b",] \t\r".contains(byte);
+            if ends_element || (*byte == b'\n' && (self.in_string || !has_brackets)) {
                 self.is_over = true;
                 return index;
             }
             self.line_feeds += u64::from(*byte == b'\n');
             self.step(*byte);
-            if is_object && self.depth == 0 {
+            if has_brackets && self.depth == 0 {
                 self.is_over = true;
                 return index + 1;
             }
@@ -253,6 +264,12 @@ mod tests {
             .into_iter()
             .map(|item| item.1)
             .collect()
+    }
+
+    #[tokio::test]
+    async fn the_elements_of_an_array_are_any_values() {
+        let read = texts("[1, \"a, ]\" ,[2,\n[3]],\r\nnull\r\n]").await;
+        assert_eq!(read, ["1", "\"a, ]\"", "[2,[3]]", "null"]);
     }
 
     async fn error_of(input: &str) -> String {

@@ -54,6 +54,12 @@ impl<R: AsyncBufRead + Unpin> Lines<R> {
         }
     }
 
+    /// Returns the input from `first` on, which is the only line that was read.
+    pub(super) fn into_source(mut self, first: &Item) -> Source<R> {
+        self.source.unread(&[&first.bytes[..], b"\n"].concat());
+        self.source
+    }
+
     fn trim(&self, line: &mut Vec<u8>, is_end_of_input: bool) -> Result<(), InputError> {
         if line.last() == Some(&b'\r') {
             line.pop();

@@ -1,11 +1,12 @@
 //! Parses the input of `quipu append` into records, each with its starting line number.
 //!
-//! - `source`: encodings; `lines`, `json_values`: record boundaries;
+//! - `source`: encodings; `lines`, `json_values`, `csv`: record boundaries;
 //! - `record`: extracts key, headers, time and value; `printed`: parses `read -o json` output;
 //! - `placement`: restores the partition of such an exported record.
 //!
 //! Only one record is in memory at a time. Every error names its line.
 
+mod csv;
 pub(crate) mod json_fields;
 pub(crate) mod json_values;
 mod lines;
@@ -20,15 +21,18 @@ use std::fmt;
 use bytes::Bytes;
 use quipu_batch::BATCH_BYTES_MAX;
 use quipu_client::AppendRecord;
+use serde::de::IgnoredAny;
 use tokio::io::AsyncBufRead;
 
+use self::csv::CsvRows;
 use self::json_values::JsonValues;
 use self::lines::Lines;
 use self::source::{InputKind, Source};
 use crate::args::{AppendArgs, InputArg};
+use crate::output::note;
 
 pub(crate) use self::placement::Placement;
-pub(crate) use self::record::record_of;
+pub(crate) use self::record::{record_of, scalar_at};
 
 /// Upper bound of a record's size for any topic. The nodes enforce each topic's own limit.
 const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX;
@@ -80,7 +84,11 @@ pub(crate) enum Input<R> {
         /// Set if each line must contain a key, so that a blank line can't be a record.
         skips_blank: bool,
     },
+    /// No format was chosen, and the first line will show whether the input is a JSON array. `None`
+    /// only while that line is read.
+    Undecided(Option<Lines<R>>),
     Json(JsonValues<R>),
+    Csv(CsvRows<R>),
     /// `None` once the single record was returned.
     Whole(Option<Source<R>>),
 }
@@ -92,12 +100,19 @@ impl<R: AsyncBufRead + Unpin> Input<R> {
         let kind = match args.form() {
             InputArg::Raw => InputKind::Bytes,
             InputArg::Lines if !has_path => InputKind::Text,
-            InputArg::Lines | InputArg::Json | InputArg::Cloudevents => {
+            InputArg::Csv => {
+                let separator = args.separator.as_ref().map(|separator| separator.0[0]);
+                return Input::Csv(CsvRows::new(input, separator, RECORD_BYTES_MAX));
+            }
+            InputArg::Lines | InputArg::Array | InputArg::Json | InputArg::Cloudevents => {
                 return Input::Json(JsonValues::new(input, JSON_BYTES_MAX));
             }
             InputArg::Whole => return Input::Whole(Some(Source::new(input, InputKind::Bytes))),
         };
         let lines = Lines::new(input, kind, RECORD_BYTES_MAX);
+        if args.input.is_none() && args.key_delimiter.is_none() {
+            return Input::Undecided(Some(lines));
+        }
         Input::Lines { lines, skips_blank: args.key_delimiter.is_some() }
     }
 
@@ -111,13 +126,40 @@ impl<R: AsyncBufRead + Unpin> Input<R> {
                     return Ok(next);
                 }
             },
+            Input::Undecided(lines) => {
+                let Some(mut lines) = lines.take() else { return Ok(None) };
+                let first = lines.next().await?;
+                let Some(start) = first.as_ref().filter(|first| begins_array(&first.bytes)) else {
+                    *self = Input::Lines { lines, skips_blank: false };
+                    return Ok(first);
+                };
+                let mut values = JsonValues::of_source(lines.into_source(start), JSON_BYTES_MAX);
+                let first = values.next().await;
+                *self = Input::Json(values);
+                first
+            }
             Input::Json(values) => values.next().await,
+            Input::Csv(rows) => rows.next().await,
             Input::Whole(source) => match source.take() {
                 Some(source) => whole(source).await.map(Some),
                 None => Ok(None),
             },
         }
     }
+}
+
+/// Whether a first line opens a JSON array that goes on in later lines. A whole array stays one
+/// record, since each line of the input may be one.
+fn begins_array(line: &[u8]) -> bool {
+    let Some(rest) = line.trim_ascii().strip_prefix(b"[") else { return false };
+    if !matches!(rest.trim_ascii_start(), [] | [b'{', ..]) {
+        return false;
+    }
+    let parsed = serde_json::from_slice::<IgnoredAny>(line);
+    if parsed.is_ok() {
+        note("line 1 is a JSON array and becomes one record; -i array appends its elements");
+    }
+    parsed.is_err_and(|error| error.is_eof())
 }
 
 fn is_blank(line: &[u8]) -> bool {

@@ -1,14 +1,15 @@
 //! Builds a record's key, headers, timestamp and value from its input text and the flags.
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use quipu_client::AppendRecord;
+use quipu_event::{Path, time_ms};
+use serde::de::IgnoredAny;
 
 use super::{Parsed, printed};
 use crate::args::{AppendArgs, InputArg};
 use crate::cloudevents::{EventRecord, record_of_line};
-use crate::position::EPOCH_MS_MIN;
-use crate::rfc3339;
+use crate::json_error;
 
 /// Parses the text of one record.
 ///
@@ -26,16 +27,22 @@ pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parse
             let EventRecord { value, headers, timestamp_ms } = record_of_line(text)?;
             AppendRecord { key: None, value, headers, timestamp_ms }
         }
-        InputArg::Lines | InputArg::Raw | InputArg::Whole => plain(text, args)?,
+        InputArg::Array => check_json(text).and_then(|()| plain(text, args))?,
+        InputArg::Lines | InputArg::Raw | InputArg::Csv | InputArg::Whole => plain(text, args)?,
     };
     if let Some(key) = &args.key {
         record.key = Some(Bytes::copy_from_slice(key.as_bytes()));
     } else if let Some(path) = &args.key_path {
-        record.key = Some(Bytes::from(path.key_of(text)?));
+        record.key = Some(Bytes::from(scalar_at(path, text, "key")?));
     }
     if let Some(path) = &args.time_path {
-        let time = path.text_of(text, "time")?;
-        record.timestamp_ms = Some(time_ms(&String::from_utf8_lossy(&time))?);
+        let time = scalar_at(path, text, "time")?;
+        record.timestamp_ms = Some(time_ms(&time).with_context(|| {
+            format!(
+                "`{time}` is no time; expected 2013-01-05T10:00:00Z, or seconds, milliseconds or \
+                 microseconds since 1970, with at least 9 digits"
+            )
+        })?);
     }
     record.headers.extend(args.headers.iter().map(|header| header.0.clone()));
     Ok(Parsed { record, partition })
@@ -54,17 +61,39 @@ fn plain(text: &Bytes, args: &AppendArgs) -> anyhow::Result<AppendRecord> {
     Ok(AppendRecord { key, value, ..AppendRecord::default() })
 }
 
-/// Parses RFC 3339 or milliseconds since 1970. A number small enough to be seconds is rejected,
-/// since it would silently become a date in early 1970.
-fn time_ms(text: &str) -> anyhow::Result<i64> {
-    if let Some(ms) = rfc3339::milliseconds(text) {
-        return Ok(ms);
+/// Returns the string, number or boolean at `path`; `what` names its purpose in errors. A missing
+/// key is an error, because its record would go to an arbitrary partition and lose its order.
+pub(crate) fn scalar_at(path: &Path, json: &[u8], what: &str) -> anyhow::Result<String> {
+    if let Some(text) = path.scalar(json) {
+        return Ok(text.into_owned());
     }
-    match text.parse::<i64>() {
-        Ok(ms) if ms >= EPOCH_MS_MIN => Ok(ms),
-        Ok(_) => bail!("`{text}` is no time: milliseconds since 1970 have at least 11 digits"),
-        Err(_) => {
-            bail!("`{text}` is no time; expected 2013-01-05T10:00:00Z or milliseconds since 1970")
+    check_json(json)?;
+    match path.find(json) {
+        Some(_) => {
+            bail!("`{path}` is not a string, a number or a boolean, so it can't be a {what}")
         }
+        None => bail!("there is no `{path}` to take the {what} from"),
+    }
+}
+
+fn check_json(text: &[u8]) -> anyhow::Result<()> {
+    let parsed = serde_json::from_slice::<IgnoredAny>(text);
+    parsed.map(drop).map_err(|error| anyhow!("not JSON: {}", json_error::text_in(&error, text)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_line_without_the_path_is_an_error_that_names_it() {
+        let error = |path: &str, line: &str| {
+            scalar_at(&path.parse().unwrap(), line.as_bytes(), "key").unwrap_err().to_string()
+        };
+        for line in [r#"{"a":[1]}"#, r#"{"b":1}"#] {
+            assert_eq!(error(".a[2]", line), "there is no `.a[2]` to take the key from");
+        }
+        assert!(error(".a", r#"{"a":null}"#).contains("can't be a key"));
+        assert!(error(".a", "plain").starts_with("not JSON"));
     }
 }

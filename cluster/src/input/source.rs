@@ -95,6 +95,12 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
         }
     }
 
+    /// Puts consumed bytes back in front of the rest.
+    pub(crate) fn unread(&mut self, bytes: &[u8]) {
+        self.ready = [bytes, &self.ready[self.ready_at..]].concat();
+        self.ready_at = 0;
+    }
+
     async fn open(&mut self) -> Result<(), String> {
         let mut is_end = false;
         loop {

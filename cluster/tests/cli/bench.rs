@@ -64,6 +64,13 @@ fn appending_is_measured_at_a_cluster_that_lives_as_long_as_the_run() {
 }
 
 #[test]
+fn aggregates_are_loaded_whole_and_take_their_next_event() {
+    let folder = tempfile::tempdir().unwrap();
+    let report = bench(folder.path(), "aggregates --aggregates 32 --seconds 1").output().unwrap();
+    assert!(median(&object(&report), "records_per_s") > 0.0);
+}
+
+#[test]
 fn keys_keep_their_versions_through_a_kill_and_on_a_new_replica() {
     let folder = tempfile::tempdir().unwrap();
     let keys = object(&bench(folder.path(), "keys --keys 10000 --seconds 1").output().unwrap());

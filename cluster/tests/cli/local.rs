@@ -5,19 +5,26 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 
 /// A local cluster, stopped and deleted on drop.
-pub(crate) struct LocalCluster(PathBuf);
+pub(crate) struct LocalCluster {
+    dir: PathBuf,
+    port: u16,
+}
 
 impl LocalCluster {
     pub(crate) fn start(folder: &Path) -> LocalCluster {
-        let local = LocalCluster(folder.join("quipu"));
-        local.succeed(&["cluster", "up", "-n", "1", "--base-port", &free_port().to_string()], "");
+        let local = LocalCluster { dir: folder.join("quipu"), port: free_port() };
+        local.succeed(&["cluster", "up", "-n", "1", "--base-port", &local.port.to_string()], "");
         local
+    }
+
+    pub(crate) fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
     }
 
     /// Starts a command with piped stdin, stdout and stderr.
     pub(crate) fn spawn(&self, arguments: &[&str]) -> Child {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
-        command.args(arguments).arg("--dir").arg(&self.0).env_remove("QUIPU_NODES");
+        command.args(arguments).arg("--dir").arg(&self.dir).env_remove("QUIPU_NODES");
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().unwrap()
     }

@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
 mod bench;
+mod event_formats;
 mod events;
 mod files;
 mod keys;

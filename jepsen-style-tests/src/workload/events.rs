@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quipu_batch::names;
+use quipu_client::event::{Attribute, Event};
 use quipu_client::{
     Client, CommitMode, ConsumedRecord, FetchOptions, FindOptions, Found, GroupConfig,
     GroupConsumer, NewEvent, NewTopic, ProduceRecord, ProducerConfig, ReadError, ReadLevel, Sought,
@@ -210,7 +211,9 @@ pub fn member(client: &Client) -> GroupConsumer {
 
 /// An event's number; `u64::MAX` if the record differs from what was sent.
 pub fn number_of(record: &ConsumedRecord) -> u64 {
-    let number = record.envelope().id.and_then(|id| str::from_utf8(id).ok()?.parse().ok());
+    let read = Event::new(record.partition, record.view());
+    let number =
+        read.attribute(Attribute::Id).and_then(|id| str::from_utf8(&id).ok()?.parse().ok());
     let is_intact = |number: &u64| {
         let ProduceRecord { key, value, headers, .. } = event(*number);
         (&key, &value, &headers) == (&record.key, &record.value, &record.headers)
@@ -218,7 +221,21 @@ pub fn number_of(record: &ConsumedRecord) -> u64 {
     number.filter(is_intact).unwrap_or(u64::MAX)
 }
 
+/// Every fifth event is in CloudEvents' structured mode, and the others are in binary mode.
 fn event(number: u64) -> ProduceRecord {
+    let binary = binary_event(number);
+    if !number.is_multiple_of(5) {
+        return binary;
+    }
+    let members = binary.headers.iter().filter_map(|header| {
+        let name = str::from_utf8(&header.name).ok()?.strip_prefix("ce_")?;
+        Some(format!(r#""{name}":"{}","#, str::from_utf8(header.value.as_ref()?).ok()?))
+    });
+    let value = format!(r#"{{{}"data":{{"n":{number}}}}}"#, String::from_iter(members));
+    ProduceRecord { value: Some(value.into()), headers: Vec::new(), ..binary }
+}
+
+fn binary_event(number: u64) -> ProduceRecord {
     let event = NewEvent::new("/sim", &format!("t{}", number % 3))
         .id(number.to_string())
         .header(names::CAUSE, (number / 2).to_string())

@@ -39,7 +39,7 @@ impl Comparison {
         use Value::{Float, Int, String, Timestamp};
         let order = match (found, &self.constant) {
             (Found::Bytes(bytes), String(text)) if bytes.is_ascii() => {
-                (*bytes).cmp(text.as_bytes())
+                bytes[..].cmp(text.as_bytes())
             }
             (Found::Value(value @ (Int(_) | Float(_))), Int(_) | Float(_))
             | (Found::Value(value @ String(_)), String(_))
@@ -63,8 +63,9 @@ impl Comparison {
                 let offset = u64::try_from(*offset).ok()?;
                 (batch.base_offset.cmp(&offset), batch.last_offset().cmp(&offset))
             }
+            // The time of an event may be any other than its record's, so only `timestamp` is here.
             // Some producers leave the maximum timestamp at -1. A header has no minimum.
-            (Input::Time, Value::Timestamp(time))
+            (Input::Timestamp, Value::Timestamp(time))
                 if (batch.base_timestamp_ms..time.timestamp_millis())
                     .contains(&batch.max_timestamp_ms) =>
             {

@@ -4,17 +4,19 @@
 //! matches only if the whole filter is true. CEL's `&&` and `||` are commutative, so conditions on
 //! `data` are evaluated last: if the headers decide, no JSON is parsed.
 
+use std::cell::OnceCell;
 use std::fmt;
 
 use cel::common::ast::{Expr, operators};
 use cel::{ExecutionError, IdedExpr, ResolveResult, Value};
 use quipu_batch::{BatchHeader, Header, RecordView, names};
+use quipu_event::Event;
 use serde_json::Value as Json;
 
 use crate::comparison::Comparison;
 use crate::error::ExpressionError;
 use crate::guard::{was_too_deep, within};
-use crate::input::{Event, Input};
+use crate::input::Input;
 use crate::json;
 use crate::prepare::input_number;
 use crate::program::Program;
@@ -31,12 +33,22 @@ pub struct Filter {
 }
 
 /// The result of evaluating a filter on an event.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verdict {
-    /// The filter is true for the event.
-    pub is_wanted: bool,
+    pub outcome: Outcome,
     /// The cost of the evaluation. A step takes some tens of nanoseconds.
     pub steps: usize,
+}
+
+/// Whether a filter selects an event, and if not, why.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    True,
+    False,
+    /// The event lacks a field, or has it with another type.
+    Undecided,
+    /// The filter is not true, and for this reason could not read a part of the event.
+    Unreadable(String),
 }
 
 /// A filter exceeded its limits before it produced a result for an event.
@@ -65,6 +77,13 @@ struct Condition {
     comparison: Option<Comparison>,
 }
 
+impl Verdict {
+    #[must_use]
+    pub fn is_wanted(&self) -> bool {
+        self.outcome == Outcome::True
+    }
+}
+
 impl Filter {
     /// Parses and checks a filter.
     ///
@@ -90,21 +109,30 @@ impl Filter {
         self.logic.decide(&of_batch) == Some(false)
     }
 
-    /// Evaluates the filter on one event.
+    /// Evaluates the filter on one event. If [`Event::error`] then names a schema to load, the
+    /// verdict is void.
     ///
     /// # Errors
     /// If it exceeds the step budget, as nested loops can, or depends on JSON that is nested too
     /// deeply.
     pub fn evaluate(&self, event: &Event<'_>) -> Result<Verdict, TooCostlyError> {
         let steps_max = STEPS_MAX.min(STEPS_MIN + STEPS_PER_BYTE * event.record.size_bytes());
-        let decide = || self.logic.decide(&|condition| condition.decide(&self.program, event));
+        let failure = OnceCell::new();
+        let decide =
+            || self.logic.decide(&|condition| condition.decide(&self.program, event, &failure));
         let stopped =
             |is_too_deep| TooCostlyError { offset: event.record.offset, steps_max, is_too_deep };
         let (truth, steps) = within(steps_max, decide).ok_or(stopped(false))?;
         if truth.is_none() && was_too_deep() {
             return Err(stopped(true));
         }
-        Ok(Verdict { is_wanted: truth == Some(true), steps: steps + self.program.steps })
+        let outcome = match (truth, event.error()) {
+            (Some(true), _) => Outcome::True,
+            (_, Some(error)) => Outcome::Unreadable(error.to_string()),
+            (Some(false), None) => Outcome::False,
+            (None, None) => failure.into_inner().map_or(Outcome::Undecided, Outcome::Unreadable),
+        };
+        Ok(Verdict { outcome, steps: steps + self.program.steps })
     }
 }
 
@@ -195,8 +223,14 @@ impl Condition {
         Ok(Condition { part: part.clone(), comparison })
     }
 
+    /// Sets `failure` if a function fails, as `timestamp` does on other text.
     #[inline]
-    fn decide(&self, program: &Program, event: &Event<'_>) -> Option<bool> {
+    fn decide(
+        &self,
+        program: &Program,
+        event: &Event<'_>,
+        failure: &OnceCell<String>,
+    ) -> Option<bool> {
         if let Some(comparison) = &self.comparison
             && let Some(truth) = comparison.of_found(&comparison.input.read(event, &Json::Null)?)
         {
@@ -204,6 +238,10 @@ impl Condition {
         }
         match program.run(&self.part, event, &Json::Null) {
             Ok(Value::Bool(truth)) => Some(truth),
+            Err(ExecutionError::FunctionError { function, message }) => {
+                failure.get_or_init(|| format!("`{function}` fails: {message:.200}"));
+                None
+            }
             _ => None,
         }
     }
@@ -222,6 +260,7 @@ fn dry_run(program: &Program, part: &IdedExpr) -> Option<ResolveResult> {
     let headers = [names::ID, names::SOURCE, names::TYPE, names::SUBJECT];
     let headers = headers.map(|name| Header::new(name, "1"));
     let record = RecordView { key: Some(b"1"), headers: headers[..].into(), ..Default::default() };
-    let run = || program.run(part, &Event { partition: 0, record }, &Json::Null);
+    let event = Event::new(0, record);
+    let run = || program.run(part, &event, &Json::Null);
     within(STEPS_MIN, run).map(|(result, _)| result)
 }

@@ -4,12 +4,14 @@
 //! rules, one on each line: `NAME = EXPRESSION` sets a field, and `NAME += EXPRESSION` adds to a
 //! number, a string or a list. A rule is skipped for an event that lacks a field it uses.
 
+use std::collections::BTreeSet;
+
+use quipu_event::{Attribute, Event, EventError};
 use serde_json::{Map, Value as Json};
 
 use crate::error::ExpressionError;
 use crate::functions::{add, mixed};
 use crate::guard::{was_too_deep, within};
-use crate::input::Event;
 use crate::json;
 use crate::program::{Program, is_missing};
 
@@ -71,29 +73,36 @@ impl Fold {
         self.rules.iter().map(line).collect()
     }
 
-    /// Applies an event to `state`, which is `null` before the first. Returns whether the event was
-    /// usable: a merge cannot use a value that is not JSON.
+    /// Applies an event to `state`, which is `null` before the first, and adds the numbers of the
+    /// rules that were not skipped to `applied`. Returns why the event could not be read, if so.
     ///
     /// # Errors
     /// The first rule that fails. Earlier rules have already changed the state.
-    pub fn apply(&self, state: &mut Json, event: &Event<'_>) -> Result<bool, FoldError> {
+    pub fn apply(
+        &self,
+        state: &mut Json,
+        event: &Event<'_>,
+        applied: &mut BTreeSet<usize>,
+    ) -> Result<Option<EventError>, FoldError> {
         if self.rules.is_empty() {
-            // A plain record without a value is a tombstone, but an event merely has no data.
-            let is_event = event.record.headers.get(quipu_batch::names::TYPE).is_some();
-            let patch = match event.record.value {
-                None if is_event => return Ok(true),
-                None => Some(Json::Null),
-                Some(value) => {
-                    json::text_of(value).and_then(|text| serde_json::from_str(text).ok())
-                }
-            };
-            return Ok(patch.map(|patch| merge(state, patch)).is_some());
+            return Ok(merge_event(state, event));
         }
-        for rule in &self.rules {
+        for (number, rule) in self.rules.iter().enumerate() {
             let failed = |reason| FoldError { field: rule.field.clone(), reason };
-            rule.apply(state, event).map_err(failed)?;
+            if rule.apply(state, event).map_err(failed)? {
+                applied.insert(number);
+            }
         }
-        Ok(true)
+        Ok(event.error().cloned())
+    }
+
+    /// Returns the rules whose numbers are not in `applied`, as they are written.
+    pub fn unapplied(&self, applied: &BTreeSet<usize>) -> Vec<String> {
+        let rules = self.rules.iter().enumerate().filter(|(number, _)| !applied.contains(number));
+        let line = |(_, Rule { field, adds, program }): (usize, &Rule)| {
+            format!("{field} {}= {}", if *adds { "+" } else { "" }, program.text().trim())
+        };
+        rules.map(line).collect()
     }
 }
 
@@ -112,14 +121,15 @@ impl Rule {
         Ok(Rule { field: field.to_owned(), adds: left.ends_with('+'), program })
     }
 
-    fn apply(&self, state: &mut Json, event: &Event<'_>) -> Result<(), String> {
+    /// Returns `false` if the rule is skipped.
+    fn apply(&self, state: &mut Json, event: &Event<'_>) -> Result<bool, String> {
         let run = || self.program.run(&self.program.root, event, state);
         let value = match within(STEPS_MAX, run).ok_or("it takes too long")?.0 {
             Ok(value) => value,
             Err(_) if was_too_deep() => {
                 return Err(format!("it reads JSON of more than {} levels", json::DEPTH_MAX));
             }
-            Err(error) if is_missing(&error) => return Ok(()),
+            Err(error) if is_missing(&error) => return Ok(false),
             Err(error) => return Err(error.to_string()),
         };
         let to_json = |value| json::of_value(&value).ok_or_else(|| format!("{value:?} is no JSON"));
@@ -135,8 +145,22 @@ impl Rule {
                 *field = to_json(sum.map_err(|_| format!("{more} can't be added to {field}"))?)?;
             }
         }
-        Ok(())
+        Ok(true)
     }
+}
+
+/// Merges an event's data into the state, or returns why it can't.
+fn merge_event(state: &mut Json, event: &Event<'_>) -> Option<EventError> {
+    let patch = match event.json_at(&[]) {
+        Some(text) => serde_json::from_str(text)
+            .map_err(|error| EventError::Undecodable(format!("its data can't be merged: {error}"))),
+        // A plain record without a value is a tombstone, but an event merely has no data.
+        None if event.record.value.is_none() && event.attribute(Attribute::Type).is_none() => {
+            Ok(Json::Null)
+        }
+        None => return event.error().cloned(),
+    };
+    patch.map(|patch| merge(state, patch)).err()
 }
 
 /// JSON merge patch (RFC 7396).

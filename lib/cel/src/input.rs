@@ -1,10 +1,12 @@
 //! The parts of an event that an expression can read. Each is read lazily.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use cel::Value;
 use chrono::DateTime;
-use quipu_batch::{RecordView, names};
+use quipu_batch::RecordView;
+use quipu_event::{Attribute, Event};
 use serde_json::Value as Json;
 
 use crate::guard::{spend, steps_for};
@@ -12,24 +14,20 @@ use crate::json;
 
 /// The names that a filter may use.
 pub(crate) const NAMES: &str =
-    "id, source, type, subject, time, key, headers, data, partition, offset";
-
-/// A record with its partition.
-#[derive(Debug, Clone, Default)]
-pub struct Event<'a> {
-    pub partition: u32,
-    pub record: RecordView<'a>,
-}
+    "id, source, type, subject, time, key, headers, data, partition, offset, timestamp";
 
 /// A name with the fields that follow it, such as `data.order.total`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Input {
-    /// A CloudEvents header; `null` if it is missing.
-    Attribute(&'static str),
+    /// `null` if the event lacks it.
+    Attribute(Attribute),
     Header(String),
     Headers,
     Key,
+    /// The time of the event.
     Time,
+    /// The timestamp of the record.
+    Timestamp,
     Partition,
     Offset,
     Data(Vec<String>),
@@ -41,19 +39,20 @@ pub(crate) enum Input {
 
 /// The value of an input.
 pub(crate) enum Found<'a> {
-    /// Borrowed bytes, which become a string if they are valid UTF-8.
-    Bytes(&'a [u8]),
+    /// Bytes, which become a string if they are valid UTF-8.
+    Bytes(Cow<'a, [u8]>),
     Value(Value),
 }
 
 impl Input {
     pub(crate) fn named(name: &str) -> Option<Input> {
         Some(match name {
-            "id" => Input::Attribute(names::ID),
-            "source" => Input::Attribute(names::SOURCE),
-            "type" => Input::Attribute(names::TYPE),
-            "subject" => Input::Attribute(names::SUBJECT),
+            "id" => Input::Attribute(Attribute::Id),
+            "source" => Input::Attribute(Attribute::Source),
+            "type" => Input::Attribute(Attribute::Type),
+            "subject" => Input::Attribute(Attribute::Subject),
             "time" => Input::Time,
+            "timestamp" => Input::Timestamp,
             "key" => Input::Key,
             "headers" => Input::Headers,
             "data" => Input::Data(Vec::new()),
@@ -82,7 +81,7 @@ impl Input {
         match self {
             Input::Attribute(_) | Input::Header(_) | Input::Key if is_number => Some("text"),
             Input::Partition | Input::Offset if is_text => Some("a number"),
-            Input::Time if is_number || is_text => Some("a timestamp"),
+            Input::Time | Input::Timestamp if is_number || is_text => Some("a timestamp"),
             _ => None,
         }
     }
@@ -96,27 +95,35 @@ impl Input {
 
     /// Reads the input. `None` if the event lacks it, or the step budget is exhausted.
     #[inline]
-    pub(crate) fn read<'a>(&self, event: &Event<'a>, state: &Json) -> Option<Found<'a>> {
+    pub(crate) fn read<'a>(&self, event: &'a Event<'_>, state: &Json) -> Option<Found<'a>> {
         let record = &event.record;
         let headers = || spend(steps_for(record.headers.size_bytes())).map(|()| &record.headers);
         let value = match self {
-            Input::Attribute(name) => return Some(headers()?.get(name).into()),
-            Input::Header(name) => return headers()?.get(name).map(Found::Bytes),
-            Input::Key => return Some(record.key.into()),
+            Input::Attribute(attribute) => {
+                let found = event.attribute(*attribute);
+                let searched = event.searched_bytes(*attribute);
+                spend(steps_for(record.headers.size_bytes() + searched.unwrap_or(0)))?;
+                // An attribute in data that can't be read is unknown, and so not equal to `null`.
+                let is_unknown = found.is_none() && searched.is_some() && event.error().is_some();
+                return (!is_unknown).then(|| found.into());
+            }
+            Input::Header(name) => return Some(Found::Bytes(headers()?.get(name)?.into())),
+            Input::Key => return Some(record.key.map(Cow::from).into()),
             Input::Headers => all_headers(record)?,
             Input::Time => {
-                Value::Timestamp(DateTime::from_timestamp_millis(record.timestamp_ms)?.into())
+                let searched = event.searched_bytes(Attribute::Time).unwrap_or(0);
+                spend(steps_for(record.headers.size_bytes() + searched))?;
+                timestamp(event.time_ms())?
             }
+            Input::Timestamp => timestamp(record.timestamp_ms)?,
             Input::Partition => Value::Int(event.partition.into()),
             Input::Offset => Value::Int(record.offset.try_into().ok()?),
-            Input::Data(path) => data(record.value?, path)?,
+            Input::Data(path) => data(event, path)?,
             Input::State(path) => {
                 json::to_value(path.iter().try_fold(state, |state, name| state.get(name))?)
             }
             Input::Has(input) => Value::Bool(match &**input {
-                Input::Data(path) if !path.is_empty() => {
-                    record.value.and_then(|value| text_at(value, path)).is_some()
-                }
+                Input::Data(path) if !path.is_empty() => text_at(event, path).is_some(),
                 other => other.read(event, state).is_some(),
             }),
         };
@@ -124,8 +131,8 @@ impl Input {
     }
 }
 
-impl<'a> From<Option<&'a [u8]>> for Found<'a> {
-    fn from(bytes: Option<&'a [u8]>) -> Self {
+impl<'a> From<Option<Cow<'a, [u8]>>> for Found<'a> {
+    fn from(bytes: Option<Cow<'a, [u8]>>) -> Self {
         bytes.map_or_else(|| Found::Value(Value::Null), Found::Bytes)
     }
 }
@@ -134,7 +141,7 @@ impl Found<'_> {
     pub(crate) fn into_value(self) -> Value {
         match self {
             Found::Bytes(bytes) => {
-                str::from_utf8(bytes).map_or_else(|_| bytes.to_vec().into(), Value::from)
+                str::from_utf8(&bytes).map_or_else(|_| bytes.to_vec().into(), Value::from)
             }
             Found::Value(value) => value,
         }
@@ -144,21 +151,25 @@ impl Found<'_> {
 fn all_headers(record: &RecordView<'_>) -> Option<Value> {
     spend(record.headers.size_bytes())?;
     let named = record.headers.clone().map(|(name, value)| {
-        (String::from_utf8_lossy(name).into_owned(), Found::from(value).into_value())
+        (String::from_utf8_lossy(name).into_owned(), Found::from(value.map(Cow::from)).into_value())
     });
     let mut headers: HashMap<_, _> = named.collect();
     headers.retain(|_, value| *value != Value::Null);
     Some(headers.into())
 }
 
-fn text_at<'a>(value: &'a [u8], path: &[String]) -> Option<&'a str> {
-    spend(steps_for(value.len()) * path.len().max(1))?;
-    path.iter().try_fold(json::text_of(value)?, |text, name| json::field(text, name))
+fn text_at<'a>(event: &'a Event<'_>, path: &[String]) -> Option<&'a str> {
+    spend(steps_for(event.data()?.len()) * path.len().max(1))?;
+    event.json_at(path)
 }
 
-fn data(value: &[u8], path: &[String]) -> Option<Value> {
-    let text = text_at(value, path)?;
+fn data(event: &Event<'_>, path: &[String]) -> Option<Value> {
+    let text = text_at(event, path)?;
     // Lists and objects take many times their text size in memory, so charge for them first.
     spend(if text.starts_with('"') { 0 } else { text.len() })?;
     Some(json::to_value(&json::parse(text)?))
+}
+
+fn timestamp(ms: i64) -> Option<Value> {
+    Some(Value::Timestamp(DateTime::from_timestamp_millis(ms)?.into()))
 }

@@ -5,7 +5,7 @@
 //!
 //! - `filter` and `fold` are the two uses; `comparison` is a fast path for simple filters.
 //! - `program` is a compiled expression, `prepare` checks it, and `error` reports its errors.
-//! - `input` and `json` read the parts of an event.
+//! - `input` reads the parts of an event; `json` converts its data.
 //! - `guard` bounds the work; `functions` replaces some of the interpreter's functions.
 
 mod comparison;
@@ -22,7 +22,6 @@ mod program;
 mod tests;
 
 pub use error::ExpressionError;
-pub use filter::{Filter, TooCostlyError, Verdict};
+pub use filter::{Filter, Outcome, TooCostlyError, Verdict};
 pub use fold::{Fold, FoldError};
 pub use guard::catches_panics;
-pub use input::Event;

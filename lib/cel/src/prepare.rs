@@ -9,8 +9,8 @@ use cel::IdedExpr;
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, operators};
 use regex::{Regex, RegexBuilder};
 
-use crate::functions::{ARITHMETIC, MATCHES, PAID, STANDARD, TYPES};
-use crate::guard::steps_for;
+use crate::functions::{ARITHMETIC, MATCHES, PAID, STANDARD, TYPES, context};
+use crate::guard::{contained, steps_for};
 use crate::input::{Input, NAMES};
 
 /// Depth limit of an expression; the interpreter uses a stack frame for each level.
@@ -125,6 +125,8 @@ impl Preparation {
             call.func_name = MATCHES.to_owned();
         } else if !is_operator && !lists(STANDARD, name) {
             return Err(format!("there is no function `{name}` with these arguments"));
+        } else if let (true, [zone]) = (name.starts_with("get"), &call.args[..]) {
+            check_zone(zone)?;
         }
         Ok(())
     }
@@ -175,6 +177,21 @@ impl Preparation {
 /// The number of the input that a prepared name stands for.
 pub(crate) fn input_number(name: &str) -> Option<usize> {
     name.strip_prefix('@')?.parse().ok()
+}
+
+/// Rejects a constant time zone that the interpreter does not know; no event could match.
+fn check_zone(zone: &IdedExpr) -> Result<(), String> {
+    let Some(name) = text_of(zone) else { return Ok(()) };
+    let call = |name: &str, target, argument| {
+        let call = CallExpr { func_name: name.to_owned(), target, args: vec![argument] };
+        IdedExpr { id: 0, expr: Expr::Call(call) }
+    };
+    let zero = IdedExpr { id: 0, expr: Expr::Literal(LiteralValue::Int(0.into())) };
+    let hours = call("getHours", Some(Box::new(call("timestamp", None, zero))), zone.clone());
+    match contained(|| context(Vec::new()).resolve(&hours)) {
+        Some(Ok(_)) => Ok(()),
+        _ => Err(format!("the time zone {name:?} is unknown; write Europe/Berlin, UTC or +01:00")),
+    }
 }
 
 fn pay(part: &mut IdedExpr, steps_each: usize) {

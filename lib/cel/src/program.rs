@@ -7,12 +7,13 @@ use cel::common::value::{CowVal, Val};
 use cel::context::VariableResolver;
 use cel::parser::Parser;
 use cel::{Context, ExecutionError, IdedExpr, ResolveResult};
+use quipu_event::Event;
 use serde_json::Value as Json;
 
 use crate::error::ExpressionError;
 use crate::functions;
 use crate::guard::{contained, spend, weight};
-use crate::input::{Event, Input};
+use crate::input::Input;
 use crate::prepare::{Preparation, input_number};
 
 /// Size limit of an expression: enough for a list of two hundred UUIDs.
@@ -35,10 +36,10 @@ pub(crate) struct Program {
 }
 
 /// The inputs of one run, each read at most once.
-struct Scope<'a> {
+struct Scope<'a, 'e> {
     inputs: &'a [Input],
     read: Vec<OnceLock<Option<Read>>>,
-    event: &'a Event<'a>,
+    event: &'a Event<'e>,
     state: &'a Json,
 }
 
@@ -93,7 +94,7 @@ impl Program {
     }
 }
 
-impl VariableResolver for Scope<'_> {
+impl VariableResolver for Scope<'_, '_> {
     fn resolve<'b>(&'b self, name: &str) -> Option<CowVal<'b, 'b>> {
         let number = input_number(name)?;
         let read = self.read[number].get_or_init(|| {

@@ -1,9 +1,12 @@
 //! Tests filters and folds as users write them, and generated ones against the plain interpreter.
 
+use std::collections::BTreeSet;
+
 use quipu_batch::{BatchBuilder, Compression, Header, Record, RecordView};
+use quipu_event::Event;
 use serde_json::{Value as Json, json};
 
-use crate::{Event, Filter, Fold};
+use crate::{Filter, Fold, Outcome};
 
 const DATA: &str = r#"{"amount":120,"rate":0.5,"to":{"city":"Köln"},"items":[1,2,3],"no":null}"#;
 
@@ -16,12 +19,12 @@ fn with_event<T>(data: &str, check: impl FnOnce(&Event<'_>) -> T) -> T {
         value: Some(data.as_bytes()),
         headers: headers[..].into(),
     };
-    check(&Event { partition: 2, record })
+    check(&Event::new(2, record))
 }
 
 fn wants(text: &str, data: &str) -> bool {
     let filter = Filter::new(text).unwrap_or_else(|error| panic!("{}", error.shown_in(text)));
-    with_event(data, |event| filter.evaluate(event).unwrap().is_wanted)
+    with_event(data, |event| filter.evaluate(event).unwrap().is_wanted())
 }
 
 #[test]
@@ -69,6 +72,7 @@ fn an_invalid_filter_is_rejected_with_its_position() {
         ("key == 42", "compares text with int"),
         ("headers['n'] > 5", "compares text with int"),
         ("partition != '1'", "compares a number with string"),
+        ("time.getHours('Europe/Berlim') == 1", "the time zone \"Europe/Berlim\" is unknown"),
         ("key.matches(type)", "a pattern stands in quotes"),
     ];
     let message =
@@ -116,7 +120,9 @@ fn too_deep_json_is_an_error_where_the_result_depends_on_it() {
     let error = with_event(&data(128), |event| filter.evaluate(event)).unwrap_err().to_string();
     assert_eq!(error, "the filter reads JSON of more than 127 levels for the event at offset 7");
     let fold = Fold::new("b = size(data.b)").unwrap();
-    let error = with_event(&data(128), |event| fold.apply(&mut Json::Null, event)).unwrap_err();
+    let error =
+        with_event(&data(128), |event| fold.apply(&mut Json::Null, event, &mut BTreeSet::new()))
+            .unwrap_err();
     assert!(error.reason.contains("127 levels"), "{error}");
 }
 
@@ -141,11 +147,16 @@ fn the_header_of_a_batch_rules_it_out_only_if_no_record_can_match() {
     }
     let header = quipu_batch::verify(&batch.build(None).unwrap()).unwrap();
     let rules_out = |text| Filter::new(text).unwrap().rules_out(1, &header);
-    let decided = ["offset > 3", "partition != 1 && data.a", "time > timestamp(10)"];
+    let decided = ["offset > 3", "partition != 1 && data.a", "timestamp > timestamp(10)"];
     assert_eq!(decided.map(rules_out), [true; 3]);
-    let open =
-        ["offset == 1", "offset > 3 || data.a", "time >= timestamp(9)", "time < timestamp(2)"];
-    assert_eq!(open.map(rules_out), [false; 4]);
+    let open = [
+        "offset == 1",
+        "offset > 3 || data.a",
+        "timestamp >= timestamp(9)",
+        "timestamp < timestamp(2)",
+        "time > timestamp(10)",
+    ];
+    assert_eq!(open.map(rules_out), [false; 5]);
 }
 
 #[test]
@@ -187,7 +198,7 @@ fn a_panic_of_the_interpreter_is_caught() {
 fn folded(fold: &Fold, values: &[&str]) -> Json {
     let mut state = Json::Null;
     for value in values {
-        with_event(value, |event| fold.apply(&mut state, event).unwrap());
+        with_event(value, |event| fold.apply(&mut state, event, &mut BTreeSet::new()).unwrap());
     }
     state
 }
@@ -206,8 +217,37 @@ fn rules_count_sum_and_list() {
     let mut state = folded(&fold, &[r#"{"a":1}"#, "{}", r#"{"a":0.5}"#]);
     let at = "2013-01-01T10:17:00Z";
     assert_eq!(state, json!({"n": 3, "sum": 1.5, "all": [1, 0.5], "mean": 0.5, "at": at}));
-    let failed = with_event(r#"{"a":"x"}"#, |event| fold.apply(&mut state, event)).unwrap_err();
+    let failed =
+        with_event(r#"{"a":"x"}"#, |event| fold.apply(&mut state, event, &mut BTreeSet::new()))
+            .unwrap_err();
     assert_eq!(failed.to_string(), r#"the rule for `sum` fails: "x" can't be added to 1.5"#);
     let wrong = Fold::new("n += 1\nsum += amount").err().unwrap();
     assert_eq!((wrong.line, wrong.column), (2, 8));
+}
+
+#[test]
+fn a_filter_tells_why_it_leaves_an_event_out() {
+    let outcome = |text, data| {
+        with_event(data, |event| Filter::new(text).unwrap().evaluate(event).unwrap().outcome)
+    };
+    let not_json = Outcome::Unreadable("its data is not JSON".to_owned());
+    assert_eq!(outcome("data.amount > 500", DATA), Outcome::False);
+    assert_eq!(outcome("data.amout > 1", DATA), Outcome::Undecided);
+    assert_eq!(outcome("data.to > 1", DATA), Outcome::Undecided);
+    assert_eq!(outcome("data.amount > 1", "paid"), not_json);
+    assert_eq!(outcome("has(data.amount)", "paid"), not_json);
+    assert_eq!(outcome("data.amount > 1 && type == 'other'", "paid"), Outcome::False);
+    for text in ["timestamp(data.to.city) < time", "time.getHours(data.to.city) == 1"] {
+        assert!(matches!(outcome(text, DATA), Outcome::Unreadable(_)), "{text}");
+    }
+}
+
+#[test]
+fn a_fold_names_the_rules_that_never_applied() {
+    let fold = Fold::new("n += 1\nsum = state.sum + data.a\ntypo += data.b\na = data.a").unwrap();
+    let (mut state, mut applied) = (Json::Null, BTreeSet::new());
+    let errors = [r#"{"a":1}"#, "text"]
+        .map(|data| with_event(data, |event| fold.apply(&mut state, event, &mut applied).unwrap()));
+    assert_eq!(errors, [None, Some(quipu_event::EventError::NotJson)]);
+    assert_eq!(fold.unapplied(&applied), ["sum = state.sum + data.a", "typo += data.b"]);
 }

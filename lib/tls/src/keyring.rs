@@ -50,8 +50,16 @@ impl Keyring {
         Self::open_as(Role::Client, files)
     }
 
-    /// Performs a TLS handshake for gRPC with the server at `host`. Returns the stream and the
-    /// server's certificate.
+    /// Like [`Keyring::open`], for a client of HTTP/1.1 instead of gRPC.
+    ///
+    /// # Errors
+    /// The first file that can't be used.
+    pub fn open_for_http_1(files: TlsFiles) -> Result<Keyring, TlsError> {
+        Self::open_as(Role::WebClient, files)
+    }
+
+    /// Performs a TLS handshake with the server at `host`. Returns the stream and the server's
+    /// certificate.
     ///
     /// # Errors
     /// If the server has no TLS, or no trusted certificate for that host.

@@ -18,6 +18,8 @@ pub(crate) const PEER: &[u8] = b"quipu-peer";
 pub(crate) enum Role {
     /// A client certificate, which only the server can check.
     Client,
+    /// As `Client`, towards a web server.
+    WebClient,
     /// Used between nodes, which connect to the first of `hosts` and recognise nodes by `subject`.
     Node { hosts: Vec<String>, subject: String },
     /// Presented to clients only. They may trust authorities that the node does not know.
@@ -30,6 +32,7 @@ impl Role {
         match self {
             Role::Node { .. } => &[HTTP_2, PEER],
             Role::Client | Role::Server { .. } => &[HTTP_2],
+            Role::WebClient => &[b"http/1.1"],
         }
     }
 
@@ -41,7 +44,7 @@ impl Role {
 
     fn check_own(&self, keys: &Keys, before: Option<&Keys>) -> Result<(), String> {
         let (own, hosts, needed) = match self {
-            Role::Client => return Ok(()),
+            Role::Client | Role::WebClient => return Ok(()),
             Role::Node { hosts, subject } => {
                 let own = keys.verified()?;
                 check_subject(&own, subject)?;
@@ -60,7 +63,7 @@ impl Role {
             .or_else(|| missing.map(|host| causes::lacks_host(host)))
             .or_else(|| match self {
                 Role::Server { .. } => broken_chain(keys, &own),
-                Role::Client | Role::Node { .. } => None,
+                Role::Client | Role::WebClient | Role::Node { .. } => None,
             });
         cause
             .map_or(Ok(()), |cause| Err(format!("the certificate of {own} can't be used: {cause}")))

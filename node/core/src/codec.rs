@@ -304,6 +304,14 @@ impl Reader {
         }
     }
 
+    /// Reads the version of a format that has the versions 1 to `known`.
+    pub fn version_up_to(&mut self, known: u8) -> Result<u8, DecodeError> {
+        match self.u8()? {
+            version if (1..=known).contains(&version) => Ok(version),
+            version => Err(DecodeError::UnknownVersion { what: self.what, version, known }),
+        }
+    }
+
     /// Fails if any input is left.
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() {

@@ -11,13 +11,16 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use quipu_batch::Envelope;
+use quipu_event::{Attribute, Event, Links, Mapping, Path};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::features::FeatureLevel;
 use crate::limits::OFFSET_MAX;
 
 const VERSION: u8 = 1;
+/// A catalog that has its [`Catalog::rules`].
+const VERSION_WITH_RULES: u8 = 2;
 const OFFSET_BITS: u32 = 24;
 const ROLE_BITS: u32 = 2;
 const RUNS_MAX: usize = 1 << 20;
@@ -73,13 +76,34 @@ pub struct Catalog {
     pub end: u64,
     /// Ordered by offset.
     pub runs: Vec<Run>,
+    /// Identifies how the events were read ([`rules_hash`]); 0 below feature level 6.
+    pub rules: u64,
+}
+
+/// Identifies all that decides an event's postings. An index of other rules must be built again.
+#[must_use]
+pub fn rules_hash(level: FeatureLevel, mapping: &Mapping, registry: Option<&str>) -> u64 {
+    if level < FeatureLevel::EVENT_FORMATS {
+        return 0;
+    }
+    let links = [Attribute::Id, Attribute::Cause, Attribute::Correlation];
+    let paths = links.map(|link| mapping.path(link).map(Path::to_string).unwrap_or_default());
+    // Only paths lead into data that may need a schema.
+    let has_paths = paths.iter().any(|path| !path.is_empty());
+    let registry = registry.filter(|_| has_paths).unwrap_or_default();
+    xxh3_64(format!("{}\n{registry}", paths.join("\n")).as_bytes()).max(1)
 }
 
 impl Role {
-    /// All indexed values of an event, with their roles.
-    pub fn all_of(envelope: Envelope<'_>) -> impl Iterator<Item = (Role, &[u8])> {
+    /// All indexed values of an event, with their roles. An event whose id can't be read has the
+    /// empty id, so that a search can report it.
+    pub fn all_of<'a>(
+        event: &Event<'_>,
+        links: &'a Links<'_>,
+    ) -> impl Iterator<Item = (Role, &'a [u8])> + use<'a> {
+        let envelope = links.envelope();
         let all = [
-            (Role::Id, envelope.id),
+            (Role::Id, envelope.id.or(event.error().map(|_| &[][..]))),
             (Role::Cause, envelope.cause),
             (Role::Correlation, envelope.correlation),
             (Role::Correlation, envelope.trace()),
@@ -172,7 +196,12 @@ impl Catalog {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
-        writer.u8(VERSION);
+        if self.rules == 0 {
+            writer.u8(VERSION);
+        } else {
+            writer.u8(VERSION_WITH_RULES);
+            writer.u64(self.rules);
+        }
         writer.u64(self.end);
         writer.list(&self.runs, RUNS_MAX, |writer, run| {
             for number in [run.number, run.offsets.start, run.offsets.end, run.postings] {
@@ -185,7 +214,8 @@ impl Catalog {
     /// Reads what [`Catalog::encode`] wrote.
     pub fn decode(bytes: Bytes) -> Result<Catalog, DecodeError> {
         let mut reader = Reader::new("catalog of an event index", bytes);
-        reader.version(VERSION)?;
+        let has_rules = reader.version_up_to(VERSION_WITH_RULES)? == VERSION_WITH_RULES;
+        let rules = if has_rules { reader.u64()? } else { 0 };
         let end = reader.u64()?;
         let runs = reader.list(RUNS_MAX, 32, |reader| {
             Ok(Run {
@@ -198,7 +228,7 @@ impl Catalog {
         if !bounds.chain([end, OFFSET_MAX]).is_sorted() {
             return Err(reader.invalid("runs are not in order"));
         }
-        reader.finish().map(|()| Catalog { end, runs })
+        reader.finish().map(|()| Catalog { end, runs, rules })
     }
 }
 

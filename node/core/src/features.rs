@@ -49,7 +49,8 @@ pub const LEVELS: &[LevelNotes] = &[
         level: FeatureLevel(6),
         release: "0.4",
         adds: "keys and unique ids without a limit, a key index for a topic that has records, \
-               expected versions in headers",
+               expected versions in headers, events in plain JSON and by a schema registry, \
+               unique ids for each source",
     },
 ];
 
@@ -119,6 +120,10 @@ impl FeatureLevel {
 
     /// Keys and ids are on disk, keys can be indexed later, and records can expect versions.
     pub const KEYS_ON_DISK: FeatureLevel = FeatureLevel(6);
+
+    /// Topics map attributes of events to their data and scope ids by source, the cluster has a
+    /// schema registry, and an event index records the rules by which it was built.
+    pub const EVENT_FORMATS: FeatureLevel = FeatureLevel(6);
 
     /// Apply refuses to remove a node that another removal needs as its destination.
     pub const REMOVAL_CHECKS_ALL_GROUPS: FeatureLevel = FeatureLevel(6);

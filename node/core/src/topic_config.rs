@@ -4,15 +4,18 @@
 //! changing a default never changes an existing topic.
 //!
 //! - `setting`: the settings that have an effect; `stored`: their encoding;
+//! - `event_formats`: the settings that say how events are written;
 //! - `edits`: client requests, which may use all of [Kafka's settings](crate::settings).
 
 mod cleanup;
 mod edits;
+mod event_formats;
 mod events;
 mod setting;
 mod stored;
 
 pub use self::cleanup::CleanupPolicy;
+pub use self::event_formats::event_format_setting;
 pub use self::events::EventSettings;
 pub use self::setting::Setting;
 pub(crate) use self::setting::{MAX_BATCH_BYTES_MAX, TIMESTAMP_TYPES};
@@ -189,6 +192,7 @@ impl TopicConfig {
         let others = self.overrides.iter().filter(is_other);
         let mut pairs: Vec<(&str, String)> = own.collect();
         pairs.extend(others.map(|(name, value)| (name, value.to_owned())));
+        pairs.extend(self.implied_ids_scope());
         pairs
     }
 
@@ -383,7 +387,9 @@ fn signed(value: u64) -> i64 {
 }
 
 fn known_names() -> String {
-    Setting::ALL.map(Setting::name).join(", ")
+    let paths = quipu_event::Attribute::ALL.iter().map(|attribute| attribute.setting());
+    let names = Setting::ALL.map(Setting::name).into_iter().chain([event_formats::IDS_SCOPE]);
+    Vec::from_iter(names.chain(paths)).join(", ")
 }
 
 #[cfg(test)]
@@ -446,7 +452,9 @@ mod tests {
                     retention.bytes, max.batch.bytes, checkpoint.bytes, checkpoint.ms, keys, \
                     cleanup.policy, events, ids, ids.window.ms, partitioner, \
                     message.timestamp.type, message.timestamp.before.max.ms, \
-                    message.timestamp.after.max.ms, and Kafka's topic settings";
+                    message.timestamp.after.max.ms, ids.scope, event.id.path, \
+                    event.source.path, event.type.path, event.subject.path, event.time.path, \
+                    event.correlation.path, event.cause.path, and Kafka's topic settings";
         assert_eq!(error, text);
     }
 

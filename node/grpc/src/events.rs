@@ -16,7 +16,7 @@ use crate::status::IntoGrpc as _;
 use node_runtime::limits;
 use node_service::error::ApiError;
 use node_service::read::Reservation;
-use node_service::read::events::{self, Find, Picked, Selected};
+use node_service::read::events::{self, Find, LeftOut, Picked, Selected};
 use node_service::{ApiResult, RequestContext, names};
 
 /// quipu.v1.Events.
@@ -33,7 +33,7 @@ impl Events for EventsService {
         let ctx = context_of(&request);
         let mut memory = ctx.read_memory.reservation(limits::CALL_WITHIN);
         let selected = select(&ctx, request.get_ref(), &mut memory).await;
-        delivery::answer(&ctx, selected, memory)
+        delivery::answer(&ctx, selected.map(|(response, _)| response), memory)
     }
 
     async fn follow_selected(
@@ -48,7 +48,7 @@ impl Events for EventsService {
             ctx.throttle_stream().await;
             let mut memory = ctx.read_memory.reservation(limits::READ_WAIT_MAX);
             let message = select(&ctx, &request, &mut memory).await;
-            let message = message.map_err(|error| ctx.redirect(error).into_status())?;
+            let (message, _) = message.map_err(|error| ctx.redirect(error).into_status())?;
             let next = request.fetch.get_or_insert_default();
             next.offset = message.next_offset;
             next.min_bytes = 1;
@@ -77,22 +77,23 @@ impl Events for EventsService {
     }
 }
 
-async fn select(
+pub(super) async fn select(
     ctx: &RequestContext,
     request: &v1::SelectRequest,
     memory: &mut Reservation,
-) -> Result<v1::SelectResponse, ApiError> {
+) -> Result<(v1::SelectResponse, LeftOut), ApiError> {
     let fetch = request.fetch.as_ref().ok_or_else(|| ApiError::invalid("fetch: is missing"));
-    let Selected { picking, fetched } =
+    let Selected { picking, fetched, left_out } =
         events::select(ctx, fetch.and_then(convert::fetch), &request.filter, memory).await?;
-    Ok(v1::SelectResponse {
+    let response = v1::SelectResponse {
         events: picking.records.into_iter().map(event).collect(),
         next_offset: fetched.next_offset,
         log_start_offset: fetched.log_start,
         high_watermark: fetched.high_watermark,
         staleness_ms: fetched.staleness.map(convert::ms_rounded_up),
         served_by: ctx.node_ctx.label.0,
-    })
+    };
+    Ok((response, left_out))
 }
 
 fn search(request: v1::FindRequest) -> ApiResult<Find> {

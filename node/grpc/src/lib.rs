@@ -23,6 +23,7 @@ mod admission;
 mod append_stream;
 mod connection;
 mod convert;
+mod data;
 mod date_header;
 mod delivery;
 mod events;
@@ -46,6 +47,7 @@ use futures::{Stream, StreamExt as _};
 use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1::access_server::AccessServer;
 use quipu_proto::v1::admin_server::AdminServer;
+use quipu_proto::v1::data_server::DataServer;
 use quipu_proto::v1::events_server::EventsServer;
 use quipu_proto::v1::groups_server::GroupsServer;
 use quipu_proto::v1::keys_server::KeysServer;
@@ -56,6 +58,7 @@ use tonic_health::pb::health_server::HealthServer;
 use self::access::AccessService;
 use self::admin::AdminService;
 use self::admission::Admission;
+use self::data::DataService;
 use self::events::EventsService;
 use self::groups::GroupsService;
 use self::health::Serving;
@@ -86,6 +89,9 @@ pub(crate) fn services(ctx: Arc<RequestContext>) -> Routes {
     let events = EventsServer::new(EventsService)
         .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let data = DataServer::new(DataService)
+        .max_decoding_message_size(limits::DECODE_REQUEST_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let keys = KeysServer::new(KeysService)
         .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -100,6 +106,7 @@ pub(crate) fn services(ctx: Arc<RequestContext>) -> Routes {
         .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
     let routes = Routes::new(for_clients(&ctx, admission.over(log)))
         .add_service(for_clients(&ctx, admission.over(events)))
+        .add_service(for_clients(&ctx, admission.over(data)))
         .add_service(for_clients(&ctx, admission.over(keys)))
         .add_service(for_clients(&ctx, admission.over(groups)))
         .add_service(for_clients(&ctx, admission.over(admin)))

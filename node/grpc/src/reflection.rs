@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use quipu_proto::DESCRIPTORS;
 use quipu_proto::v1::{
-    access_server, admin_server, events_server, groups_server, keys_server, log_server,
+    access_server, admin_server, data_server, events_server, groups_server, keys_server, log_server,
 };
 use tonic::server::NamedService;
 use tonic::service::Routes;
@@ -30,6 +30,7 @@ fn builder() -> Builder<'static> {
         // The services between nodes are deliberately not listed.
         .with_service_name(log_server::SERVICE_NAME)
         .with_service_name(events_server::SERVICE_NAME)
+        .with_service_name(data_server::SERVICE_NAME)
         .with_service_name(keys_server::SERVICE_NAME)
         .with_service_name(groups_server::SERVICE_NAME)
         .with_service_name(admin_server::SERVICE_NAME)

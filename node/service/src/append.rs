@@ -309,11 +309,14 @@ impl AppendTarget {
         let is_own =
             metadata.partition_group(topic, self.name.number) == Some(self.partition.group());
         let config = record.filter(|_| is_own).map(|record| record.config.clone());
+        let config = config.unwrap_or_else(|| self.partition.config());
+        let has_ids = config.events.ids_unique;
         Ok(Rules {
+            events: has_ids.then(|| self.cluster_node.event_rules(&metadata, &config)),
             partition: self.partition.clone(),
             name: self.name.clone(),
             partition_count: count.ok_or_else(|| ApiError::unknown_topic(topic.as_str()))?,
-            config: config.unwrap_or_else(|| self.partition.config()),
+            config,
             protocol,
             level: metadata.level(),
             now_ms: self.cluster_node.clock().now_ms(),

@@ -4,20 +4,20 @@
 //! producer would choose for it: by its key, or by its id if it has no key.
 
 use node_core::partition::{BatchIds, KeyHash};
-use quipu_batch::{Envelope, Records};
+use quipu_batch::Records;
+use quipu_event::{Attribute, Event};
+use quipu_proto::v1::ErrorCode;
 
 use super::error::ApiError;
 use super::validate::Rules;
-use node_replica::partition::Partition;
+use node_replica::partition::{EventRules, Partition};
 use node_runtime::limits;
 
 /// Returns the id hashes that are stored with the batch. `None` unless the topic has `ids=unique`.
 pub(super) fn of_batch(rules: &Rules, all: &Records) -> Result<Option<BatchIds>, ApiError> {
     let Rules { name, config, .. } = rules;
     let settings = config.events;
-    if !settings.ids_unique {
-        return Ok(None);
-    }
+    let Some(events) = &rules.events else { return Ok(None) };
     let topic = &name.topic;
     let refused = |why: &str| ApiError::invalid(format!("topic {topic} has ids=unique, so {why}"));
     // The plain size is bounded because readers may get the batch without its duplicates, and then
@@ -32,11 +32,20 @@ pub(super) fn of_batch(rules: &Rules, all: &Records) -> Result<Option<BatchIds>,
         )));
     }
     let mut records = Vec::new();
-    for record in all.views().flatten() {
-        let id = Envelope::of(record.headers).id;
-        let id = id.ok_or_else(|| refused("each record needs an event id, in its header ce_id"))?;
-        let home =
-            Partition::of_key(config.partitioner, record.key.unwrap_or(id), rules.partition_count);
+    for (index, record) in all.views().flatten().enumerate() {
+        let event = events.event(name.number, record);
+        let id = event.attribute(Attribute::Id).filter(|id| !id.is_empty());
+        let source = config.has_ids_by_source().then(|| event.attribute(Attribute::Source));
+        check_schema(events, &event)?;
+        let Some(id) = id.as_deref() else {
+            let reason = event.error().map(|error| format!(": {error}")).unwrap_or_default();
+            return Err(refused(&format!(
+                "each record needs an event id: as a CloudEvent, or at the topic's \
+                 event.id.path; record {index} of the batch has none{reason}"
+            )));
+        };
+        let key = event.record.key.unwrap_or(id);
+        let home = Partition::of_key(config.partitioner, key, rules.partition_count);
         if home != name.number {
             return Err(refused(&format!(
                 "an event goes to the partition of its key, or without one of its id, by the \
@@ -45,7 +54,26 @@ pub(super) fn of_batch(rules: &Rules, all: &Records) -> Result<Option<BatchIds>,
                 String::from_utf8_lossy(id)
             )));
         }
-        records.push(KeyHash::of(id));
+        records.push(match source {
+            Some(source) => hash_with_source(&source.unwrap_or_default(), id),
+            None => KeyHash::of(id),
+        });
     }
     Ok(Some(BatchIds { window_ms: settings.ids_window_ms, records }))
+}
+
+/// Begins with the source's length, so that no two pairs have the same bytes.
+fn hash_with_source(source: &[u8], id: &[u8]) -> KeyHash {
+    let length = u64::try_from(source.len()).expect("a usize fits 64 bits").to_be_bytes();
+    KeyHash::of(&[&length, source, id].concat())
+}
+
+/// An append never waits for the registry. If its id needs a schema that is not cached, it fails at
+/// once, and the schema is fetched for the producer's retry.
+fn check_schema(rules: &EventRules, event: &Event<'_>) -> Result<(), ApiError> {
+    let Some(id) = EventRules::missing_schema(event) else { return Ok(()) };
+    let failure = rules.schemas.load_in_background(id);
+    let reason = failure.map_or_else(|| "send it again".to_owned(), |error| error.to_string());
+    let message = format!("an event's id needs schema {id}, which is being fetched; {reason}");
+    Err(ApiError::new(ErrorCode::TimedOut, message))
 }

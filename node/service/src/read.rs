@@ -4,6 +4,7 @@
 //! A read adds the size of its result to the caller's [`Reservation`]. Keep the reservation until
 //! the response is written.
 
+pub mod decode;
 pub mod events;
 mod keys;
 

@@ -15,7 +15,7 @@ use quipu_batch::{BatchError, BatchHeader, Compression, DECOMPRESSED_BYTES_MAX, 
 use super::error::{ApiError, Detail};
 use super::names::TopicPartition;
 use super::{KeyVersion, ids, keys};
-use node_replica::partition::{Partition, decode};
+use node_replica::partition::{EventRules, Partition, decode};
 use node_runtime::limits;
 
 /// Kafka's timestamp of a record that has none.
@@ -41,6 +41,8 @@ pub(super) struct Rules {
     pub(super) name: TopicPartition,
     pub(super) partition_count: u32,
     pub(super) config: TopicConfig,
+    /// Set only if the topic has unique ids.
+    pub(super) events: Option<EventRules>,
     pub(super) protocol: Protocol,
     pub(super) level: FeatureLevel,
     pub(super) now_ms: u64,

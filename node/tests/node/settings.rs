@@ -17,7 +17,10 @@ use crate::kit::{free_port, quipud_command, until_or_timeout};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Settings whose effect other tests check.
-const TESTED_ELSEWHERE: [&str; 7] = [
+const TESTED_ELSEWHERE: [&str; 9] = [
+    // node/schemas/src/tests.rs
+    "schema-registry-authority",
+    "schema-registry-login",
     // cluster_tests::empty_directories
     "replace-after-ms",
     "replaces",

@@ -35,6 +35,22 @@ pub(crate) enum BenchCommand {
     Events(EventsBenchArgs),
     /// Expect versions among very many keys; restart a node and add a replica with them
     Keys(KeysBenchArgs),
+    /// Load an aggregate of ten events and append one, with 16 clients
+    Aggregates(AggregatesBenchArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct AggregatesBenchArgs {
+    /// Aggregates in the topic
+    #[arg(long, value_name = "N", default_value_t = 20_000,
+        value_parser = clap::value_parser!(u64).range(16..=1_000_000_000))]
+    pub(crate) aggregates: u64,
+    /// How long the clients are measured
+    #[arg(long, value_name = "S", default_value_t = 5,
+        value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    pub(crate) seconds: u64,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]

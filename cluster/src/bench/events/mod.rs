@@ -57,7 +57,8 @@ async fn states(client: &Client, count: u64, run: &mut Run) -> anyhow::Result<()
     create(client, "account", 1, &[KEYED]).await?;
     create(client, "snapshots", 1, &[KEYED]).await?;
     Orders { keys: 1, ..Orders::new(count) }.append(client, "account").await?;
-    let states = Folded::repository(client, "account", Fold::default(), Some("snapshots".into()));
+    let states =
+        Folded::new(Fold::default()).repository(client, "account", Some("snapshots".into()));
     states.load("0", Moment::Version(count - 10)).await?;
     let took = timed(100, async || Ok(states.load("0", Moment::Now).await?.version == count));
     run.set(figure::STATE_P50_MS, took.await?.percentile_ms(0.5));

@@ -2,8 +2,9 @@
 //! filter in the client.
 
 use anyhow::ensure;
-use quipu_cel::{Event, Filter};
+use quipu_cel::Filter;
 use quipu_client::{Client, ConsumedRecord, FetchOptions};
+use quipu_event::Event;
 use tokio::time::Instant;
 
 use super::orders::Orders;
@@ -49,9 +50,7 @@ pub(super) async fn measure(client: &Client, count: u64, run: &mut Run) -> anyho
 async fn scan(client: &Client, end: u64, site: FilterSite<'_>) -> anyhow::Result<u64> {
     let is_wanted = |record: &&ConsumedRecord| {
         let FilterSite::Client(filter) = site else { return true };
-        filter
-            .evaluate(&Event { partition: 0, record: record.view() })
-            .is_ok_and(|verdict| verdict.is_wanted)
+        filter.evaluate(&Event::new(0, record.view())).is_ok_and(|verdict| verdict.is_wanted())
     };
     let mut offset = 0;
     let mut wanted = 0;

@@ -3,7 +3,7 @@
 //! docs/settings.md lists them, and says which defaults and bounds differ from Kafka's and why.
 
 use super::Definition;
-use super::Values::{self, Boolean, Int, Long, Ratio, Replicas, Word, Words};
+use super::Values::{self, Boolean, Int, Long, Ratio, Replicas, Url, Word, Words};
 use crate::limits::{SESSION_MS, TOPIC_PARTITIONS_MAX};
 use crate::topic_config::{MAX_BATCH_BYTES_MAX, Setting, TIMESTAMP_TYPES};
 
@@ -89,10 +89,13 @@ pub(super) const PARTITIONS: Definition = stored("num.partitions", "1", Int(1, 4
 pub(super) const OFFSETS_RETENTION: Definition =
     stored("offsets.retention.minutes", "-1", Int(1, INT_MAX))
         .effect("How long a group without members keeps its offsets; -1: for ever.");
+pub(super) const SCHEMA_REGISTRY: Definition = stored("schema.registry.url", "", Url)
+    .effect("The schema registry by which nodes read Avro and Protobuf values.");
 const _: () = assert!(TOPIC_PARTITIONS_MAX == 4_096);
 
 /// The settings that exist only cluster-wide.
-pub(super) const CLUSTER: &[Definition] = &[AUTO_CREATE_TOPICS, PARTITIONS, OFFSETS_RETENTION];
+pub(super) const CLUSTER: &[Definition] =
+    &[AUTO_CREATE_TOPICS, PARTITIONS, OFFSETS_RETENTION, SCHEMA_REGISTRY];
 
 /// The broker settings that Kafka's tools change at run time. Listeners, certificates and
 /// connection limits are omitted on purpose: an operator must not believe that they were changed.

@@ -40,6 +40,8 @@ pub enum Values {
     Words(&'static [&'static str]),
     /// A list of `PARTITION:NODE`, or `*`.
     Replicas,
+    /// An HTTP or HTTPS URL without a login, or nothing.
+    Url,
 }
 
 /// Where a value comes from.
@@ -171,6 +173,7 @@ impl Definition {
             }
             Values::Word(words) => words.contains(&text).then(|| text.to_owned()),
             Values::Words(words) => list(&|item| words.contains(&item)),
+            Values::Url => (text.is_empty() || is_url(text)).then(|| text.to_owned()),
             Values::Replicas if text == "*" => Some(text.to_owned()),
             Values::Replicas => list(&|item| {
                 let is_number =
@@ -203,8 +206,19 @@ impl Definition {
             Values::Word(words) => format!("one of {}", words.join(", ")),
             Values::Words(words) => format!("a list of {}", words.join(" and ")),
             Values::Replicas => "a list of PARTITION:NODE, or *".to_owned(),
+            Values::Url => "one URL such as http://registry:8081; a login belongs into each \
+                            node's schema-registry-login"
+                .to_owned(),
         }
     }
+}
+
+fn is_url(text: &str) -> bool {
+    let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:/[]%".contains(&byte);
+    rest.is_some_and(|rest| {
+        rest.bytes().all(is_allowed) && rest.starts_with(|c| c != '/' && c != ':')
+    })
 }
 
 fn items(list: &str) -> impl Iterator<Item = &str> {

@@ -17,7 +17,7 @@ use std::sync::Arc;
 pub use self::catalog::TOPIC;
 use self::catalog::{
     AUTO_CREATE_TOPICS, CLUSTER, GROUP, GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT, NODE,
-    OFFSETS_RETENTION, PARTITIONS,
+    OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY,
 };
 pub use self::definition::{Definition, Edit, EditKind, Source, Values};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -51,6 +51,12 @@ impl Overrides {
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
+    }
+
+    /// Whether these settings of the cluster name a schema registry.
+    #[must_use]
+    pub fn has_schema_registry(&self) -> bool {
+        self.get(SCHEMA_REGISTRY.name).is_some_and(|url| !url.is_empty())
     }
 
     /// Names and values, ascending by name.
@@ -161,6 +167,12 @@ impl Settings {
     #[must_use]
     pub fn offsets_retention_ms(&self) -> Option<u64> {
         self.number(&Scope::Cluster, &OFFSETS_RETENTION).map(|minutes| u64::from(minutes) * 60_000)
+    }
+
+    /// The URL of the cluster's schema registry.
+    #[must_use]
+    pub fn schema_registry(&self) -> Option<&str> {
+        self.get(&Scope::Cluster, SCHEMA_REGISTRY.name).filter(|url| !url.is_empty())
     }
 
     /// The session timeout of members with `group.protocol=consumer`, if the group sets one.

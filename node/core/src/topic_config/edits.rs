@@ -1,6 +1,6 @@
 //! A topic's settings as clients edit and read them: ours, and all of Kafka's.
 
-use super::{ConfigChange, ConfigError, Partitioner, Setting, TopicConfig};
+use super::{ConfigChange, ConfigError, Partitioner, Setting, TopicConfig, event_format_setting};
 use crate::features::FeatureLevel;
 use crate::settings::{Definition, Edit, EditKind, Settings, Source};
 
@@ -21,6 +21,7 @@ impl TopicConfig {
         if config.keys_indexed && level >= FeatureLevel::SETTINGS && !edits.iter().any(is_chosen) {
             config.partitioner = Some(Partitioner::Murmur2);
         }
+        config.default_ids_scope(level);
         Ok(config)
     }
 
@@ -36,6 +37,7 @@ impl TopicConfig {
         let mut next = self.clone();
         next.edit(edits, cluster)?;
         self.check_change(&next)?;
+        self.check_event_identity(&next)?;
         Ok(next)
     }
 
@@ -57,9 +59,12 @@ impl TopicConfig {
 
     fn edit(&mut self, edits: &[Edit], cluster: &Settings) -> Result<(), ConfigError> {
         for edit in edits {
-            match Definition::of_topic(&edit.name) {
-                Some(definition) => self.edit_kafka(definition, edit, cluster)?,
-                None => self.edit_own(Setting::from_name(&edit.name)?, edit, cluster)?,
+            if let Some(definition) = Definition::of_topic(&edit.name) {
+                self.edit_kafka(definition, edit, cluster)?;
+            } else if let Some(name) = event_format_setting(&edit.name) {
+                self.edit_event_format(name, edit)?;
+            } else {
+                self.edit_own(Setting::from_name(&edit.name)?, edit, cluster)?;
             }
         }
         let lag = |name| self.overrides.get(name).and_then(|ms| ms.parse::<i64>().ok());

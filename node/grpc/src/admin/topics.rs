@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use node_core::settings::{Definition, Scope, Settings, Source};
-use node_core::topic_config::Setting;
+use node_core::topic_config::{Setting, event_format_setting};
 use quipu_proto::v1;
 
 use node_service::access::{self, Operation};
@@ -14,6 +14,7 @@ use node_service::trim::{self, Trim};
 use node_service::{RequestContext, names};
 
 /// The settings that clients need to append and to read, so `describe` is enough to see them.
+/// So it is for those of event formats.
 const FOR_CLIENTS: [Setting; 5] =
     [Setting::MaxBatchBytes, Setting::Keys, Setting::Events, Setting::Ids, Setting::Partitioner];
 
@@ -114,8 +115,11 @@ fn cluster_configs(settings: &Settings) -> BTreeMap<String, String> {
 
 fn info(ctx: &RequestContext, topic: Topic) -> v1::TopicInfo {
     let sees_all = ctx.may(Operation::DescribeConfigs, access::topic(&topic.name)) == Ok(true);
-    let is_shown =
-        |name: &str| sees_all || FOR_CLIENTS.iter().any(|setting| setting.name() == name);
+    let is_shown = |name: &str| {
+        sees_all
+            || FOR_CLIENTS.iter().any(|setting| setting.name() == name)
+            || event_format_setting(name).is_some()
+    };
     let configs = topic.config.pairs().into_iter().filter(|(name, _)| is_shown(name));
     let partitions = (0..).zip(topic.partitions);
     v1::TopicInfo {

@@ -52,6 +52,10 @@ impl Peers {
         Self { network, known: Mutex::default() }
     }
 
+    pub fn network(&self) -> Arc<dyn Network> {
+        self.network.clone()
+    }
+
     /// Returns the link to a node. `address` is used only if the node is not known yet.
     pub fn link(&self, node: NodeUuid, address: &str) -> Arc<PeerLink> {
         self.known().entry(node).or_insert_with(|| self.new_at(node, address)).link.clone()

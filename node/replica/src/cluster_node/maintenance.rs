@@ -37,7 +37,7 @@ impl ClusterNode {
         loop {
             for replica in self.registry.all() {
                 if let Some(partition) = replica.partition() {
-                    self.refresh_config(&self.metadata(), &replica);
+                    self.refresh_config(partition);
                     partition.retain().await;
                 }
             }

@@ -26,6 +26,7 @@ mod reconcile;
 mod registry;
 mod repairer;
 mod replica;
+mod topic_settings;
 
 use std::sync::Arc;
 
@@ -60,6 +61,7 @@ use node_runtime::env::{Clock, in_place};
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 use node_runtime::version::Release;
+use node_schemas::SchemaRegistries;
 use node_storage::log_writer::LogWriter;
 use node_storage::{Engine, manifest};
 
@@ -85,6 +87,7 @@ pub struct ClusterNode {
     liveness: Arc<Liveness>,
     linearizer: Linearizer,
     registry: Registry,
+    schema_registries: SchemaRegistries,
     metadata: watch::Receiver<Arc<MetadataState>>,
     /// Set to a finalized feature level that this build does not support.
     unsupported_level: watch::Receiver<Option<FeatureLevel>>,
@@ -143,7 +146,9 @@ impl ClusterNode {
         let unsupported_level = tables.unsupported_level.subscribe();
         let registry =
             Self::build_registry(&node_ctx, cluster_id, linearizer.clone(), publish, tables);
+        let access = node_ctx.config.schema_registry.clone();
         let cluster_node = Arc::new(Self {
+            schema_registries: SchemaRegistries::new(node_ctx.peers.network(), access),
             node_ctx,
             cluster_id,
             liveness,

@@ -77,7 +77,9 @@ impl ClusterNode {
                 // that are gone.
                 self.recreated_in(&replica);
             }
-            self.refresh_config(&metadata, &replica);
+            if let Some(partition) = replica.partition() {
+                self.refresh_config(partition);
+            }
         }
         moving
     }
@@ -323,14 +325,6 @@ impl ClusterNode {
             Err(failure) => {
                 tracing::info!(%group, %failure, "a change of members did not go through yet");
             }
-        }
-    }
-
-    pub(super) fn refresh_config(&self, metadata: &MetadataState, replica: &Replica) {
-        if let Some(partition) = replica.partition()
-            && let Some(topic) = metadata.topics().get(&partition.topic)
-        {
-            partition.set_config(topic.config.clone());
         }
     }
 }

@@ -47,6 +47,8 @@ pub enum ReadError {
     },
     #[error(transparent)]
     TooCostly(#[from] quipu_cel::TooCostlyError),
+    #[error(transparent)]
+    Registry(#[from] node_schemas::RegistryError),
     #[error("this replica has stopped: {0}")]
     Stopped(#[source] Cause),
 }

@@ -6,7 +6,8 @@
 //! - `read_key`, `list_keys`, `back_pointers`: reads of a topic that indexes its keys.
 //! - `key_store`: the rows of keys and ids; `pages` sends them to a new replica; `backfill` adds
 //!   the keys of older records.
-//! - `select`: filtered reads; `events`: the index of event ids and links.
+//! - `select`: filtered reads; `events`: the index of event ids and links; `event_rules`: how
+//!   both read a record.
 //! - `decode`, `scan`: decompress and parse batches on blocking threads.
 //! - `misplaced`: detects keys that belong to another partition.
 //! - `time_search`: finds records by timestamp.
@@ -21,6 +22,7 @@ mod backfill;
 mod barrier;
 pub mod decode;
 mod entry_builder;
+mod event_rules;
 mod events;
 mod fetch;
 mod index;
@@ -52,6 +54,7 @@ use tokio::sync::{RwLock, Semaphore, watch};
 pub use append::{AppendError, Appended, Appender, NewAppend, Ticket};
 pub use back_pointers::RecordRef;
 pub use barrier::{Level, ReadError};
+pub use event_rules::EventRules;
 pub use events::{FindQuery, Found};
 pub use fetch::{FetchQuery, Fetched, OffsetPosition, OffsetQuery, OffsetsFound};
 pub use list_keys::{KeyList, KeyListCursor, KeyListQuery};
@@ -59,7 +62,7 @@ pub use machine::{PartitionMachine, PartitionShared, PartitionView};
 pub use memory::{ReadMemory, Reservation};
 pub use read::{BatchReadError, BatchReader};
 pub use read_key::{Backward, KeyQuery, KeyRead};
-pub use select::{Picked, Selected};
+pub use select::{LeftOut, Picked, Selected};
 pub use trim::TrimError;
 
 use crate::linearize::Linearizer;
@@ -89,6 +92,8 @@ pub struct Partition {
     /// Appends wait while `backfill` holds this.
     append_pause: RwLock<()>,
     config: watch::Sender<TopicConfig>,
+    /// `None` until the metadata has the topic.
+    event_rules: watch::Sender<Option<EventRules>>,
     ages: retention::Ages,
     known_times: Mutex<time_search::KnownTimes>,
     misplaced: misplaced::MisplacedKeys,
@@ -127,6 +132,7 @@ impl Partition {
             appender,
             append_pause: RwLock::default(),
             config,
+            event_rules: watch::Sender::default(),
             ages,
             misplaced,
             known_times: Mutex::default(),

@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 use quipu_batch::{BatchHeader, Record, RecordView};
-use quipu_cel::{Event, Filter};
+use quipu_cel::{Filter, Outcome};
 
-use super::Partition;
 use super::barrier::ReadError;
 use super::fetch::{FetchQuery, Fetched};
 use super::memory::Reservation;
 use super::read::BatchReadError;
+use super::{EventRules, Partition};
 use node_core::cause::Cause;
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
@@ -38,14 +38,28 @@ pub struct Selected {
     pub picking: PickedRecords,
     /// Has an empty record set. Its next offset follows the last record that was scanned.
     pub fetched: Fetched,
+    pub left_out: LeftOut,
+}
+
+/// The scanned events for which a filter was neither true nor false.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LeftOut {
+    pub unreadable_count: u64,
+    /// The offset of the first unreadable event, and the reason.
+    pub first_unreadable: Option<(u64, String)>,
+    pub undecided_count: u64,
 }
 
 /// One filtered read in progress.
 struct FilterScan<'a> {
     filter: &'a Filter,
+    rules: &'a EventRules,
     partition: u32,
     bytes_max: usize,
     picking: PickedRecords,
+    left_out: LeftOut,
+    /// The scan has stopped because the next record needs this schema.
+    missing_schema: Option<u32>,
     next_offset: u64,
     /// The cost so far: the filter's evaluation steps, plus one for every 16 bytes read.
     steps: usize,
@@ -87,8 +101,12 @@ impl Partition {
         let at_once = limits::SCANNED_BYTES_AT_ONCE;
         let mut fetched =
             self.fetch_within(FetchQuery { bytes_max: at_once, ..query }, memory).await?;
+        let rules = &self.event_rules();
         let mut scan = FilterScan {
             filter,
+            rules,
+            left_out: LeftOut::default(),
+            missing_schema: None,
             partition,
             bytes_max: query.bytes_max.min(memory.allowance()),
             picking: PickedRecords::default(),
@@ -98,9 +116,16 @@ impl Partition {
         let mut batches = std::mem::take(&mut fetched.record_set);
         let mut is_validated = fetched.is_validated;
         while !batches.is_empty() {
-            // After some progress, return the partial result; the next read gets the error.
-            match run_in_place(WorkClass::Filter, || scan.scan_batches(batches, is_validated)).await
+            let mut scanned =
+                run_in_place(WorkClass::Filter, || scan.scan_batches(batches, is_validated)).await;
+            // A read with progress ends here, so that each read waits for one schema at most.
+            if let Some(id) = scan.missing_schema.take()
+                && scan.next_offset == query.offset
             {
+                scanned = rules.schemas.load(id).await.map(|()| true).map_err(ReadError::from);
+            }
+            // After some progress, return the partial result; the next read gets the error.
+            match scanned {
                 Ok(true) => {}
                 Err(failure) if scan.next_offset == query.offset => return Err(failure),
                 Ok(false) | Err(_) => break,
@@ -114,7 +139,7 @@ impl Partition {
         }
         memory.resize(scan.picking.bytes);
         fetched.next_offset = scan.next_offset;
-        Ok(Selected { picking: scan.picking, fetched })
+        Ok(Selected { picking: scan.picking, fetched, left_out: scan.left_out })
     }
 }
 
@@ -161,10 +186,20 @@ impl FilterScan<'_> {
         if record.offset < self.next_offset {
             return Ok(true);
         }
-        let event = Event { partition: self.partition, record };
+        let event = self.rules.event(self.partition, record);
         let verdict = self.filter.evaluate(&event)?;
-        if verdict.is_wanted && !self.picking.take(batch, &event.record, self.bytes_max)? {
-            return Ok(false);
+        self.missing_schema = EventRules::missing_schema(&event);
+        match verdict.outcome {
+            _ if self.missing_schema.is_some() => return Ok(false),
+            Outcome::True if !self.picking.take(batch, &event.record, self.bytes_max)? => {
+                return Ok(false);
+            }
+            Outcome::True | Outcome::False => {}
+            Outcome::Undecided => self.left_out.undecided_count += 1,
+            Outcome::Unreadable(reason) => {
+                self.left_out.unreadable_count += 1;
+                self.left_out.first_unreadable.get_or_insert((event.record.offset, reason));
+            }
         }
         self.next_offset += 1;
         self.steps += verdict.steps;

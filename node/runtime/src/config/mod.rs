@@ -35,7 +35,9 @@ pub use documents::Document;
 pub use error::{ConfigError, Origin};
 pub use listeners::{ListenerConfig, MoreListeners};
 pub use log_filter::{LogFilterError, log_filter};
-pub use node_config::{InvalidConfigError, LogConfig, LogFormat, NodeConfig, TableLogs};
+pub use node_config::{
+    InvalidConfigError, LogConfig, LogFormat, NodeConfig, RegistryAccess, TableLogs,
+};
 pub use node_storage::rocks::StorageConfig;
 pub use security::{Security, SecurityConfig};
 pub use settings::{ENVIRONMENT_PREFIX, SETTINGS, Setting};

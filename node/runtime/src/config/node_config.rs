@@ -48,6 +48,7 @@ pub struct NodeConfig {
     pub more_listeners: MoreListeners,
     /// TLS and logins.
     pub security: SecurityConfig,
+    pub schema_registry: RegistryAccess,
     pub log: LogConfig,
     /// The limit on the bytes of unacknowledged appends, over all connections. Further appends get
     /// OVERLOADED.
@@ -64,6 +65,15 @@ pub struct NodeConfig {
     pub release: Release,
     /// Not a setting: simulations lower these lengths to get snapshots sooner.
     pub table_logs: TableLogs,
+}
+
+/// How the node connects to the schema registry, whose URL is a setting of the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct RegistryAccess {
+    /// A PEM file with the authorities to trust; `None`: those of the system.
+    pub authority: Option<PathBuf>,
+    /// A file with `USER:PASSWORD`.
+    pub login: Option<PathBuf>,
 }
 
 /// The log lengths of the metadata and coordinator groups, in entries.
@@ -125,6 +135,7 @@ impl Default for NodeConfig {
             kafka_advertise: None,
             more_listeners: MoreListeners::default(),
             security: SecurityConfig::default(),
+            schema_registry: RegistryAccess::default(),
             log: LogConfig { format: LogFormat::Text, level: "info".to_owned() },
             append_in_flight_bytes_max: 64 << 20,
             disk_reserve_bytes: 512 << 20,

@@ -206,6 +206,22 @@ pub const SETTINGS: &[Setting] = &[
         show: |config| string(&config.security.user_subject),
     },
     Setting {
+        key: "schema-registry-authority",
+        placeholder: "FILE",
+        help: "PEM file with the authority of the schema registry, or `none` for the system's",
+        required: false,
+        set: |config, text| optional_file(text).map(|path| config.schema_registry.authority = path),
+        show: |config| file(config.schema_registry.authority.as_deref()),
+    },
+    Setting {
+        key: "schema-registry-login",
+        placeholder: "FILE",
+        help: "File with USER:PASSWORD for the schema registry, or `none`",
+        required: false,
+        set: |config, text| optional_file(text).map(|path| config.schema_registry.login = path),
+        show: |config| file(config.schema_registry.login.as_deref()),
+    },
+    Setting {
         key: "max-connections-per-address",
         placeholder: "N",
         help: "Connections that one IP address may have open",

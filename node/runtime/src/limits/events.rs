@@ -47,3 +47,30 @@ const _: () = assert!(
     quipu_batch::BATCH_BYTES_MAX + 32 * UNIQUE_RECORDS_MAX as usize + (64 << 10)
         <= node_core::limits::ENTRY_BYTES_MAX
 );
+
+/// Bytes of a schema from a registry, with those that it references.
+pub const SCHEMA_BYTES_MAX: usize = 2 << 20;
+/// Schemas that one schema references, directly or not.
+pub const SCHEMA_REFERENCES_MAX: usize = 100;
+
+/// Schemas that a node caches, and the bytes of their texts.
+pub const SCHEMAS_KEPT_MAX: usize = 2_000;
+pub const SCHEMAS_KEPT_BYTES_MAX: usize = 16 << 20;
+
+/// How long a node remembers that the registry lacks a schema.
+pub const MISSING_SCHEMA_KEPT: Duration = Duration::from_secs(10);
+
+/// For this long after an outage, a registry that lacks a schema may still be loading them.
+pub const REGISTRY_LOADS_WITHIN: Duration = Duration::from_secs(60);
+
+/// The time for fetching a schema with its references.
+pub const SCHEMA_FETCH_WITHIN: Duration = Duration::from_secs(3);
+
+/// After a failed fetch, calls get its error for this long instead of asking the registry.
+pub const REGISTRY_RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Bytes of one Avro or Protobuf value as JSON.
+pub const DECODED_VALUE_BYTES_MAX: usize = 32 << 20;
+
+/// Size of a request to decode values.
+pub const DECODE_REQUEST_BYTES_MAX: usize = 2 * quipu_event::ENCODED_BYTES_MAX;

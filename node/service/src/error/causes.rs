@@ -119,6 +119,7 @@ impl ApiError {
             ReadError::NotCopied { .. } => {
                 Self::new(ErrorCode::NotSupported, format!("{what}: {failure}; fetch it there"))
             }
+            ReadError::Registry(_) => Self::new(ErrorCode::TimedOut, format!("{what}: {failure}")),
             ReadError::TooCostly(_) => {
                 Self::invalid(format!("{what}: {failure}; change it, or read on after that offset"))
             }

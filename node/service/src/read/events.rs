@@ -13,7 +13,7 @@ use crate::error::ApiError;
 use crate::names::TopicPartition;
 use crate::{ApiResult, RequestContext, route};
 use node_replica::partition::FindQuery;
-pub use node_replica::partition::{Found, Picked, Selected};
+pub use node_replica::partition::{Found, LeftOut, Picked, Selected};
 use node_runtime::limits;
 
 /// A search in the event index.
@@ -40,6 +40,7 @@ pub async fn select(
     let selected = async {
         let (source, query) = Source::of_fetch(ctx, request).await?;
         let filter = ctx.filters.get_or_compile(filter).await?;
+        source.cluster_node.refresh_config(&source.partition);
         let selected =
             source.partition.select(query, &filter, source.name.number, memory).boxed().await;
         let selected = selected.map_err(|failure| source.map_error(&failure))?;
@@ -70,6 +71,7 @@ pub async fn find(
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let source = Source::open(ctx, partition, deadline).await?;
         source.check_indexed(deadline).await?;
+        source.cluster_node.refresh_config(&source.partition);
         let wait_until = Instant::now() + wait.min(limits::FETCH_WAIT_MAX);
         let query = FindQuery { terms, offset, except, wait_until, level, deadline };
         let found = source.partition.find(&query, memory).boxed().await;

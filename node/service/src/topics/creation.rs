@@ -15,7 +15,7 @@ use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
 use tokio::time::Instant;
 
-use super::settings::{invalid_config, is_dropped};
+use super::settings::{check_event_formats, invalid_config, is_dropped};
 use super::{Created, Repeat, Topic, await_leaders, formed_metadata, propose};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
@@ -123,6 +123,7 @@ fn plan(
     let mut config =
         TopicConfig::of_new_topic(&request.edits, metadata.settings(), metadata.level())
             .map_err(|error| invalid_config(&error))?;
+    check_event_formats(metadata, &config)?;
     if metadata.level() < FeatureLevel::SETTINGS {
         config.overrides = Overrides::default();
     }

@@ -13,7 +13,7 @@ use node_core::metadata::{
     Configure, ConfigureTopic, MetadataCommand, MetadataOutcome, MetadataState, TopicRecord,
 };
 use node_core::settings::{Definition, Edit, EditKind, Scope, Settings};
-use node_core::topic_config::{ConfigError, Setting};
+use node_core::topic_config::{ConfigError, Setting, TopicConfig, event_format_setting};
 use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
@@ -129,6 +129,14 @@ pub(super) fn invalid_config(error: &ConfigError) -> ApiError {
     ApiError::new(ErrorCode::InvalidConfig, error.to_string())
 }
 
+/// Rejects settings that older nodes would store and ignore.
+pub(super) fn check_event_formats(metadata: &MetadataState, config: &TopicConfig) -> ApiResult<()> {
+    if config.has_event_formats() && metadata.level() < FeatureLevel::EVENT_FORMATS {
+        return Err(ApiError::level_too_low(FeatureLevel::EVENT_FORMATS));
+    }
+    Ok(())
+}
+
 /// Whether the edit is lost below level 5, which stores only settings that have an effect.
 pub(super) fn is_dropped(edit: &Edit) -> bool {
     let is_kept_only =
@@ -204,6 +212,7 @@ fn plan_topic(
     let config = topic.config.edited(edits, metadata.settings());
     let name = name.clone();
     let config = config.map_err(|error| invalid_config(&error))?;
+    check_event_formats(metadata, &config)?;
     if metadata.level() >= FeatureLevel::SETTINGS {
         let is_changed = config != topic.config;
         let configure =
@@ -231,6 +240,9 @@ fn plan_scope(
     let expected = metadata.settings().overrides(scope);
     let overrides =
         metadata.settings().edited(scope, edits).map_err(|error| invalid_config(&error))?;
+    if overrides.has_schema_registry() && metadata.level() < FeatureLevel::EVENT_FORMATS {
+        return Err(ApiError::level_too_low(FeatureLevel::EVENT_FORMATS));
+    }
     let is_changed = overrides != expected;
     let configure = Configure { scope: scope.clone(), expected, overrides };
     Ok(is_changed.then_some(MetadataCommand::Configure(configure)))
@@ -253,8 +265,11 @@ fn audit_text(owner: &Owner, edits: &[Edit]) -> String {
     let is_known = |edit: &&Edit| {
         definitions.iter().any(|definition| definition.name == edit.name)
             || Setting::ALL.iter().any(|setting| setting.name() == edit.name)
+            || event_format_setting(&edit.name).is_some()
     };
     let known = edits.iter().filter(is_known).take(CONFIG_CHANGES_MAX);
+    // A URL with a login is refused, but the attempt is recorded.
+    let known = known.filter(|edit| !(edit.value.contains("://") && edit.value.contains('@')));
     let texts: Vec<String> =
         known.map(|edit| edit.to_string().chars().take(100).collect()).collect();
     format!("alter {}", texts.join(" "))

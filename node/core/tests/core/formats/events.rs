@@ -34,7 +34,9 @@ fn an_event_index_has_its_golden_bytes() {
         [Role::Id, Role::Cause, Role::Correlation].map(|role| Posting::of(role, b"e-1").at(5));
     is_golden("event-page", &Page { first: Posting(0), postings: postings.into() }.encode());
     let runs = vec![Run { number: 7, offsets: 16..32, postings: 3 }];
-    is_golden("event-catalog", &Catalog { end: 32, runs }.encode());
+    let catalog = Catalog { end: 32, runs, rules: 0 };
+    is_golden("event-catalog", &catalog.encode());
+    is_golden("event-catalog-rules", &Catalog { rules: 9, ..catalog }.encode());
 }
 
 pub(crate) fn before_and_at_level_4() -> [MetadataState; 2] {

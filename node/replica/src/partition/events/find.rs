@@ -9,14 +9,14 @@ use std::ops::Range;
 use bytes::Bytes;
 use node_core::event_index::{Posting, Role, Run};
 use node_core::zoo::{self, Bug};
-use quipu_batch::{Envelope, RecordView};
+use quipu_event::Event;
 use tokio::time::{Instant, timeout_at};
 
 use super::State;
 use super::pages::{BoundedPage, IndexDamageError, IndexStore};
 use crate::partition::read::BatchReadError;
 use crate::partition::select::PickedRecords;
-use crate::partition::{Level, Partition, ReadError, Reservation};
+use crate::partition::{EventRules, Level, Partition, PartitionView, ReadError, Reservation};
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
@@ -57,6 +57,11 @@ struct Search {
     offsets: BTreeSet<u64>,
     picking: PickedRecords,
     decoded_bytes: usize,
+    rules: EventRules,
+    /// The first candidate needs this schema.
+    missing_schema: Option<u32>,
+    /// A candidate has none of the postings that led to it.
+    has_stale_posting: bool,
 }
 
 impl Partition {
@@ -76,8 +81,19 @@ impl Partition {
             drop(timeout_at(query.wait_until, end.wait_for(|end| *end >= high_watermark)).await);
         }
         let start = query.offset.max(self.view().log_start);
-        let Candidates { offsets, range } = self.candidates(query, start..high_watermark).await;
-        let mut search = Search { offsets, picking: PickedRecords::default(), decoded_bytes: 0 };
+        let rules = self.event_rules();
+        if rules.schemas.url().is_some() {
+            Box::pin(self.recheck_unreadable(query, &rules, memory)).await;
+        }
+        let Candidates { offsets, range } =
+            self.candidates(query, &rules, start..high_watermark).await;
+        if let Some(error) = index.blocked_by.lock().clone()
+            && range.is_empty()
+            && start < high_watermark
+        {
+            return Err(error.into());
+        }
+        let mut search = Search::of(offsets, rules);
         for known in &query.except {
             search.offsets.remove(known);
         }
@@ -105,10 +121,50 @@ impl Partition {
         })
     }
 
-    async fn candidates(&self, query: &FindQuery, range: Range<u64>) -> Candidates {
+    /// Requests a rebuild if an event that was indexed as unreadable has an id now, because the
+    /// registry has got its schema. An error ends the check; a later search repeats it.
+    async fn recheck_unreadable(
+        &self,
+        query: &FindQuery,
+        rules: &EventRules,
+        memory: &mut Reservation,
+    ) {
+        let index = &self.shared.events;
+        let terms = vec![(Role::Id, Bytes::new())];
+        let is_recent = |at: Instant| at.elapsed() < limits::MISSING_SCHEMA_KEPT;
+        if query.terms != terms && index.rechecked_at.lock().is_some_and(is_recent) {
+            return;
+        }
+        *index.rechecked_at.lock() = Some(Instant::now());
+        let unreadable = FindQuery { terms, ..query.clone() };
+        let PartitionView { log_start, high_watermark, .. } = self.view();
+        let found = self.candidates(&unreadable, rules, log_start..high_watermark).await;
+        let mut search = Search::of(found.offsets, rules.clone());
+        while !search.has_stale_posting
+            && matches!(self.pick(&unreadable, &mut search, memory).await, Ok(true))
+        {
+            search.picking = PickedRecords::default();
+            memory.resize(0);
+        }
+        memory.resize(0);
+        if search.has_stale_posting {
+            index.demand.send_modify(|demand| demand.rebuild = true);
+        }
+    }
+
+    async fn candidates(
+        &self,
+        query: &FindQuery,
+        rules: &EventRules,
+        range: Range<u64>,
+    ) -> Candidates {
         let index = &self.shared.events;
         let wanted = query.terms.iter().map(|(role, value)| Posting::of(*role, value)).collect();
         let state = index.state.read().await;
+        if state.catalog.rules != rules.hash || index.demand.borrow().rebuild {
+            // The indexer is about to begin again.
+            return Candidates { offsets: BTreeSet::new(), range: 0..0 };
+        }
         let range = range.start..range.end.min(state.end);
         let mut found = Candidates { offsets: BTreeSet::new(), range };
         let search = || found.search(&index.store, &state, &wanted);
@@ -136,11 +192,27 @@ impl Partition {
                 BatchReadError::Record { offset, reason: "the log does not have it" }.into()
             );
         }
-        run_in_place(WorkClass::Filter, || search.take_from(query, offset, batch)).await
+        let has_room =
+            run_in_place(WorkClass::Filter, || search.take_from(query, offset, batch)).await?;
+        let Some(id) = search.missing_schema.take() else { return Ok(has_room) };
+        search.rules.schemas.load(id).await?;
+        Ok(Instant::now() < query.deadline)
     }
 }
 
 impl Search {
+    fn of(offsets: BTreeSet<u64>, rules: EventRules) -> Search {
+        let picking = PickedRecords::default();
+        Search {
+            offsets,
+            picking,
+            decoded_bytes: 0,
+            rules,
+            missing_schema: None,
+            has_stale_posting: false,
+        }
+    }
+
     /// Checks and removes the candidates in the batch that contains `offset`.
     fn take_from(
         &mut self,
@@ -148,7 +220,8 @@ impl Search {
         offset: u64,
         batch: Bytes,
     ) -> Result<bool, ReadError> {
-        let Search { offsets, picking, decoded_bytes } = self;
+        let Search { offsets, picking, decoded_bytes, rules, missing_schema, has_stale_posting } =
+            self;
         let records = quipu_batch::records(batch)
             .map_err(|error| BatchReadError::malformed(offset, &error))?;
         *decoded_bytes += records.plain_bytes();
@@ -156,8 +229,16 @@ impl Search {
         let last = offsets.range(..=header.last_offset()).next_back().copied().unwrap_or(offset);
         let views = records.views().flatten().take_while(|view| view.offset <= last);
         for view in views.filter(|view| offsets.contains(&view.offset)) {
-            if query.wants(&view) && !picking.take(header, &view, limits::FETCH_BYTES_DEFAULT)? {
-                offsets.retain(|offset| *offset >= view.offset);
+            let event = rules.event(0, view);
+            let is_wanted = query.wants(&event);
+            *missing_schema = EventRules::missing_schema(&event);
+            *has_stale_posting |= !is_wanted && !query.collides_with(&event);
+            if missing_schema.is_some()
+                || (is_wanted
+                    && !picking.take(header, &event.record, limits::FETCH_BYTES_DEFAULT)?)
+            {
+                let next = event.record.offset;
+                offsets.retain(|offset| *offset >= next);
                 return Ok(false);
             }
         }
@@ -167,8 +248,15 @@ impl Search {
 }
 
 impl FindQuery {
-    fn wants(&self, view: &RecordView<'_>) -> bool {
-        Role::all_of(Envelope::of(view.headers.clone())).any(|term| {
+    fn collides_with(&self, event: &Event<'_>) -> bool {
+        Role::all_of(event, &event.links()).any(|(own_role, own)| {
+            let own = Posting::of(own_role, own);
+            self.terms.iter().any(|(role, value)| Posting::of(*role, value) == own)
+        })
+    }
+
+    fn wants(&self, event: &Event<'_>) -> bool {
+        Role::all_of(event, &event.links()).any(|term| {
             self.terms.binary_search_by(|(role, value)| (*role, &value[..]).cmp(&term)).is_ok()
         })
     }

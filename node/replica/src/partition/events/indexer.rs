@@ -4,18 +4,15 @@
 //! of appends priority, and indexes small appends together. New postings stay in memory until there
 //! are many or the partition makes a checkpoint, so a restart has little to read again.
 
-use std::mem::take;
-
-use bytes::Bytes;
-use node_core::event_index::{Catalog, Posting, RUN_OFFSETS_MAX, Role, Run};
-use quipu_batch::{BatchHeader, Envelope};
+use node_core::event_index::{Catalog, RUN_OFFSETS_MAX, Run};
 use tokio::time::{sleep, timeout};
 
+use super::chunk::Chunk;
 use super::merge::Merge;
 use super::pages::{IndexDamageError, RunWriter};
 use super::{EventIndex, State};
 use crate::partition::read::{BatchReadError, BatchReader};
-use crate::partition::{Partition, PartitionView};
+use crate::partition::{EventRules, Partition, PartitionView};
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 use node_storage::{Space, WriteBatch, keys, row};
@@ -25,6 +22,7 @@ struct Indexer<'a> {
     index: &'a EventIndex,
     /// The indexer's copy of the catalog that searches see.
     catalog: Catalog,
+    rules: EventRules,
     merge: Option<Merge>,
     /// The number of the next run. All stored pages have lower numbers.
     number: u64,
@@ -46,11 +44,17 @@ impl Partition {
         if !matches!(stored, Ok(Some(_))) {
             drop(self.config.subscribe().wait_for(|config| config.events.indexed).await);
         }
-        let mut catalog = stored.ok().flatten().unwrap_or_default();
+        drop(self.event_rules.subscribe().wait_for(Option::is_some).await);
+        let mut stored = stored.ok().flatten();
         loop {
-            let catalog = take(&mut catalog);
-            let indexer = Indexer { partition: self, index, catalog, merge: None, number: 0 };
+            let rules = self.event_rules();
+            let catalog = stored.take().filter(|stored| stored.rules == rules.hash);
+            let catalog = catalog.unwrap_or(Catalog { rules: rules.hash, ..Catalog::default() });
+            let indexer =
+                Indexer { partition: self, index, catalog, rules, merge: None, number: 0 };
             match Box::pin(indexer.run()).await {
+                // Searches get no result until the index has the new rules, so don't pause.
+                Ok(()) if !index.demand.borrow().rebuild => continue,
                 Ok(()) => {}
                 Err(Interruption::IndexDamageError(lost)) => self.log_rebuild(&lost),
                 Err(Interruption::Closed) => return,
@@ -65,13 +69,19 @@ impl Partition {
 }
 
 impl Indexer<'_> {
-    /// Returns `Ok` when a search has found damage and the index must be rebuilt.
+    /// Returns `Ok` when the index must be rebuilt: a search has found damage, or the rules have
+    /// changed.
     async fn run(mut self) -> Result<(), Interruption> {
         self.begin().await?;
         let mut views = self.partition.shared.view.subscribe();
         let mut configs = self.partition.config.subscribe();
         let mut demand = self.index.demand.subscribe();
+        let mut rules = self.partition.event_rules.subscribe();
         while !demand.borrow_and_update().rebuild {
+            self.rules = rules.borrow_and_update().clone().unwrap_or_default();
+            if self.rules.hash != self.catalog.rules {
+                break;
+            }
             let view = views.borrow_and_update().clone();
             let is_wanted = configs.borrow_and_update().events.indexed;
             self.trim(view.log_start).await?;
@@ -90,6 +100,7 @@ impl Indexer<'_> {
                 _ = views.changed() => {}
                 _ = configs.changed() => {}
                 _ = demand.changed() => {}
+                _ = rules.changed() => {}
             }
         }
         Ok(())
@@ -102,6 +113,7 @@ impl Indexer<'_> {
         let state = State { catalog: self.catalog.clone(), fresh: Vec::new(), end };
         *self.index.state.write().await = state;
         self.index.end.send_replace(end);
+        *self.index.blocked_by.lock() = None;
         self.index.demand.send_modify(|demand| demand.rebuild = false);
         let mut numbers = Vec::from_iter(self.catalog.runs.iter().map(|run| run.number));
         numbers.sort_unstable();
@@ -138,21 +150,30 @@ impl Indexer<'_> {
         let reader = BatchReader { disk: WorkClass::Index, ..self.partition.reader.clone() };
         let run = reader.read(from, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE).await;
         let batches = run.unwrap_or_default().bytes;
-        let (new, end, malformed) =
-            run_blocking(WorkClass::Index, move || postings_of(batches, start, from)).await;
+        let rules = self.rules.clone();
+        let read = move || Chunk::read(batches, &rules, start..from);
+        let Chunk { postings, end, malformed, missing_schema } =
+            run_blocking(WorkClass::Index, read).await;
         if let Some(BatchReadError::Malformed { offset, reason }) = malformed {
             let topic = &self.partition.topic;
             let group = self.partition.group();
             let reason = reason.to_string();
             tracing::warn!(%topic, %group, offset, reason, "a malformed batch is not indexed");
         }
+        let loaded = match missing_schema {
+            Some(id) => Some(self.rules.schemas.load(id).await),
+            None => None,
+        };
+        *self.index.blocked_by.lock() = loaded.clone().and_then(Result::err);
         if end == from {
-            // Retention has deleted the entry, or it is being repaired.
-            sleep(limits::EVENT_INDEX_RETRY).await;
+            // Retention has deleted the entry, it is being repaired, or the registry is down.
+            if loaded != Some(Ok(())) {
+                sleep(limits::EVENT_INDEX_RETRY).await;
+            }
             return Ok(true);
         }
         let mut state = self.index.state.write().await;
-        state.fresh.extend(new);
+        state.fresh.extend(postings);
         // The stable sort is fast here, because it merges already sorted sequences.
         state.fresh.sort();
         state.end = end;
@@ -237,40 +258,4 @@ impl Indexer<'_> {
         }
         self.partition.reader.log.write_unsynced(rows).await.map_err(|_| Interruption::Closed)
     }
-}
-
-/// Builds the postings of the events from offset `from` on, for a run that begins at `start`. Also
-/// returns the offset reached, and the first error: malformed records get no postings.
-fn postings_of(
-    batches: Bytes,
-    start: u64,
-    from: u64,
-) -> (Vec<Posting>, u64, Option<BatchReadError>) {
-    let mut postings = Vec::new();
-    let mut end = from;
-    let mut bytes = 0;
-    let mut fault = None;
-    for batch in quipu_batch::split(batches).flatten() {
-        let Ok(header) = BatchHeader::parse(&batch) else { break };
-        // Stop early, because compressed batches may expand far beyond the bytes read.
-        if header.last_offset() - start >= RUN_OFFSETS_MAX || bytes > quipu_batch::BATCH_BYTES_MAX {
-            break;
-        }
-        end = header.last_offset() + 1;
-        let mut note = |error: &quipu_batch::BatchError| {
-            fault.get_or_insert_with(|| BatchReadError::malformed(header.base_offset, error));
-        };
-        let Ok(records) = quipu_batch::records(batch).inspect_err(&mut note) else { continue };
-        bytes += records.plain_bytes();
-        let views = records.views().filter_map(|view| view.inspect_err(&mut note).ok());
-        for view in views.filter(|view| view.offset >= from) {
-            let terms = Role::all_of(Envelope::of(view.headers));
-            postings.extend(
-                terms.map(|(role, value)| Posting::of(role, value).at(view.offset - start)),
-            );
-        }
-    }
-    postings.sort_unstable();
-    postings.dedup();
-    (postings, end, fault)
 }

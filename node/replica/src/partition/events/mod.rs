@@ -3,12 +3,13 @@
 //! A background task builds it from the committed log, so appends never wait for it and damaged
 //! parts can be rebuilt. `node_core::event_index` defines its structure: sorted runs of postings.
 //!
-//! - `indexer`: the task; `merge`: merges runs; `pages`: stores runs;
+//! - `indexer`: the task; `chunk`: its postings; `merge`: merges runs; `pages`: stores runs;
 //! - `find`: searches.
 //!
 //! Invariant: a run's pages are written BEFORE the catalog references it, and deleted only AFTER no
 //! search can still be using it.
 
+mod chunk;
 mod find;
 mod indexer;
 mod merge;
@@ -18,7 +19,10 @@ use std::sync::Arc;
 
 use node_core::event_index::{Catalog, Posting};
 use node_core::ids::GroupId;
+use node_schemas::RegistryError;
+use parking_lot::Mutex;
 use tokio::sync::{RwLock, watch};
+use tokio::time::Instant;
 
 pub use self::find::{FindQuery, Found};
 use self::pages::IndexStore;
@@ -32,6 +36,10 @@ pub struct EventIndex {
     /// A copy of `state.end`, for searches that wait for the indexer.
     end: watch::Sender<u64>,
     demand: watch::Sender<Demand>,
+    /// Set while the indexer can't go on without a schema.
+    blocked_by: Mutex<Option<RegistryError>>,
+    /// When the events that could not be read were last tried again.
+    rechecked_at: Mutex<Option<Instant>>,
 }
 
 #[derive(Default)]
@@ -48,7 +56,7 @@ struct State {
 struct Demand {
     /// A search has waited for the index to reach this offset.
     end: u64,
-    /// A page could not be read, so the index must be rebuilt.
+    /// A page could not be read, or an event can be read now, so the index must be rebuilt.
     rebuild: bool,
 }
 
@@ -60,6 +68,8 @@ impl EventIndex {
             state: RwLock::default(),
             end: watch::Sender::default(),
             demand: watch::Sender::default(),
+            blocked_by: Mutex::default(),
+            rechecked_at: Mutex::default(),
         }
     }
 }

@@ -174,3 +174,38 @@ async fn a_candidate_whose_hash_only_collides_is_not_returned() {
     let terms = vec![(Role::Id, "other".into())];
     assert_eq!(check(&fixture, FindQuery { terms, ..by_id(0) }).await, [0]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_index_is_built_again_when_its_rules_change_and_only_then() {
+    let mut config = indexed();
+    config.checkpoint_list.bytes = 1;
+    let mut fixture = Fixture::start(config).await;
+    let values = [r#"{"a":"i"}"#, r#"{"b":"i"}"#, "text"];
+    let plain = |value| Record { value: Some(Bytes::from(value)), ..Record::default() };
+    let records =
+        values.map(|value| Record { headers: vec![Header::new(names::ID, "")], ..plain(value) });
+    fixture.append(&[Batch::of(records)]).await;
+    let find = async |id_path: &'static str, type_path: &'static str, id: &'static str| {
+        let mapping = quipu_event::Mapping::of_settings(|name| match name {
+            "event.id.path" => Some(id_path),
+            "event.type.path" => Some(type_path),
+            _ => None,
+        });
+        let level = node_core::features::FeatureLevel::EVENT_FORMATS;
+        fixture.partition.set_event_rules(EventRules::new(level, mapping, Default::default()));
+        // Without a barrier, the first search runs before the indexer does.
+        let query = || FindQuery {
+            terms: vec![(Role::Id, id.into())],
+            level: Level::Committed,
+            ..by_id(0)
+        };
+        let first = fixture.partition.find(&query(), &mut Reservation::unshared()).await.unwrap();
+        settled_catalog(&fixture).await;
+        let last = fixture.partition.find(&query(), &mut Reservation::unshared()).await.unwrap();
+        (first.next_offset, Vec::from_iter(last.picking.records.iter().map(|one| one.offset)))
+    };
+    assert_eq!(find(".a", ".t", "i").await.1, [0]);
+    assert_eq!(find(".a", ".u", "i").await, (3, vec![0]));
+    assert_eq!(find(".b", ".u", "i").await, (0, vec![1]), "the old index must not answer");
+    assert_eq!(find(".b", ".u", "").await, (3, vec![2]), "an unreadable event has the empty id");
+}

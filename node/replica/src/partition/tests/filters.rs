@@ -123,7 +123,7 @@ async fn a_filter_does_not_trust_the_timestamp_of_an_unvalidated_header() {
     let mut batch = Batch::of([event(0, 0), event(5_000, 0)]);
     batch.bytes = quipu_batch::with_max_timestamp(&batch.bytes, 0);
     fixture.append(&[batch]).await;
-    let filter = "time > timestamp('1970-01-01T00:00:01Z')";
+    let filter = "timestamp > timestamp('1970-01-01T00:00:01Z')";
     let selected = select(&fixture, filter, query(0, 1 << 10)).await.unwrap();
     Stored::assert_picked(fixture.model.kept_from(1), &selected.picking.records);
 }

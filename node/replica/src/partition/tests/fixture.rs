@@ -112,6 +112,7 @@ impl Fixture {
         let topic = TopicName::new("t").unwrap();
         let parts = PartitionParts { topic, config, context, raft, shared, activity };
         let partition = Arc::new(Partition::new(parts));
+        partition.set_event_rules(EventRules::default());
         let mut tasks = JoinSet::new();
         let (following, indexing) = (partition.clone(), partition.clone());
         tasks.spawn(async move { following.follow_log_start().await });

@@ -103,7 +103,10 @@ async fn searches_and_filters_go_by_the_times_of_records_whatever_headers_claim(
         assert_eq!(search(&partition, OffsetPosition::GreatestTime).await, greatest);
     }
     store(&partition, &[1_000, 3_000], claiming(1_000)).await;
-    assert_eq!(select(&partition, 100, "time > timestamp(2)").await.unwrap(), (vec![121], 122));
+    assert_eq!(
+        select(&partition, 100, "timestamp > timestamp(2)").await.unwrap(),
+        (vec![121], 122)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,14 +1,23 @@
-//! A strict RFC 3339 parser: `2013-01-05T10:00:00.25+01:00`.
+//! Parses the times of events: RFC 3339, or a number since 1970 in any usual unit.
 //!
-//! It accepts the grammar of section 5.6 and the variants in its notes: lower-case `t` and `z`, and
-//! a space for `T`. A leap second counts as the following second. `jiff::Timestamp` is not used
-//! because it accepts much more (no seconds, no colons, zone names) and ends before the year
-//! 10,000.
+//! RFC 3339 is the grammar of section 5.6 and the variants in its notes: lower-case `t` and `z`,
+//! and a space for `T`. A leap second counts as the following second.
 
-use jiff::civil::DateTime;
+use chrono::{DateTime, NaiveDate};
+
+/// Returns milliseconds since 1970, or `None` if `text` is neither RFC 3339 nor a plausible number.
+///
+/// A number's digits show its unit: 9 or 10 are seconds, up to 14 milliseconds, up to 17
+/// microseconds, and up to 19 nanoseconds. Each unit so covers at least the years 1974 to 2286.
+/// Smaller numbers, such as `20240301`, are refused.
+#[must_use]
+pub fn time_ms(text: &str) -> Option<i64> {
+    rfc3339_ms(text).or_else(|| number_ms(text))
+}
 
 /// Returns milliseconds since 1970, or `None` if `text` is not RFC 3339.
-pub(crate) fn milliseconds(text: &str) -> Option<i64> {
+#[must_use]
+pub fn rfc3339_ms(text: &str) -> Option<i64> {
     let (date_time, rest) = text.as_bytes().split_at_checked(19)?;
     let is_laid_out = [(4, b"-"), (7, b"-"), (13, b":"), (16, b":")]
         .iter()
@@ -18,25 +27,40 @@ pub(crate) fn milliseconds(text: &str) -> Option<i64> {
     }
     let part = |from: usize| number(&date_time[from..from + 2]);
     let year = number(&date_time[..2])? * 100 + number(&date_time[2..4])?;
-    let (month, day) = (i8::try_from(part(5)?).ok()?, i8::try_from(part(8)?).ok()?);
-    let (hour, minute) = (i8::try_from(part(11)?).ok()?, i8::try_from(part(14)?).ok()?);
-    let second = i8::try_from(part(17)?).ok()?;
+    let second = part(17)?;
     let is_leap = second == 60;
-    let second = if is_leap { 59 } else { second };
-    let local = DateTime::new(year, month, day, hour, minute, second, 0).ok()?;
+    let date = NaiveDate::from_ymd_opt(year.try_into().ok()?, part(5)?, part(8)?)?;
+    let local = date.and_hms_opt(part(11)?, part(14)?, second - u32::from(is_leap))?;
 
     let (fraction_ms, zone) = fraction(rest)?;
     let offset_minutes = offset_minutes(zone)?;
-    let local_s = local.duration_since(DateTime::constant(1970, 1, 1, 0, 0, 0, 0)).as_secs();
-    let utc_s = local_s - offset_minutes * 60 + i64::from(is_leap);
+    let utc_s = local.and_utc().timestamp() - offset_minutes * 60 + i64::from(is_leap);
     // A leap second can only follow the last second of a UTC day.
     let is_possible = !is_leap || utc_s % (24 * 60 * 60) == 0;
     is_possible.then_some(utc_s * 1_000 + fraction_ms)
 }
 
-fn number(digits: &[u8]) -> Option<i16> {
+/// Formats a result of [`time_ms`], all of which are within `chrono`'s range.
+pub(crate) fn rfc3339(ms: i64) -> String {
+    format!("{:?}", DateTime::from_timestamp_millis(ms).unwrap_or_default())
+}
+
+fn number_ms(text: &str) -> Option<i64> {
+    let (digits, rest) = text.split_at(text.find('.').unwrap_or(text.len()));
+    let whole: i64 = digits.parse().ok()?;
+    let (fraction_ms, []) = fraction(rest.as_bytes())? else { return None };
+    match whole.checked_ilog10()? + 1 {
+        ..9 => None,
+        9..=10 => Some(whole * 1_000 + fraction_ms),
+        11..=14 => Some(whole),
+        15..=17 => Some(whole / 1_000),
+        18.. => Some(whole / 1_000_000),
+    }
+}
+
+fn number(digits: &[u8]) -> Option<u32> {
     digits.iter().try_fold(0, |number, digit| {
-        digit.is_ascii_digit().then(|| number * 10 + i16::from(digit - b'0'))
+        digit.is_ascii_digit().then(|| number * 10 + u32::from(digit - b'0'))
     })
 }
 
@@ -80,7 +104,18 @@ mod tests {
             ("0000-01-01T00:00:00Z", -62_167_219_200_000),
             ("9999-12-31T23:59:59.999Z", 253_402_300_799_999),
         ] {
-            assert_eq!(milliseconds(text), Some(wanted), "{text}");
+            assert_eq!(rfc3339_ms(text), Some(wanted), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_digits_of_a_number_show_its_unit() {
+        for text in ["1621742759.25", "1621742759250", "1621742759250001", "1621742759250000001"] {
+            assert_eq!(time_ms(text), Some(1_621_742_759_250), "{text}");
+        }
+        assert_eq!(time_ms("1621742759"), Some(1_621_742_759_000));
+        for text in ["0", "20240301", "-1621742759", "1621742759.", "1.6e9", &"9".repeat(20)] {
+            assert_eq!(time_ms(text), None, "{text}");
         }
     }
 
@@ -108,7 +143,7 @@ mod tests {
             "2013-01-05_10:00:00Z",
             "2013-01-05T10:00:0\u{661}Z",
         ] {
-            assert_eq!(milliseconds(text), None, "{text}");
+            assert_eq!(rfc3339_ms(text), None, "{text}");
         }
     }
 }

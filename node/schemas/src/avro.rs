@@ -1,0 +1,150 @@
+//! Converts Avro to the JSON that a program would have written for the same data.
+//!
+//! That is not Avro's own JSON encoding, which wraps each value of a union in its type's name. A
+//! decimal becomes a number, bytes become base64, and timestamps and dates become RFC 3339.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+
+use apache_avro::reader::datum::GenericDatumReader;
+use apache_avro::schema::{Name, NamesRef, ResolvedSchema};
+use apache_avro::types::Value;
+use apache_avro::{BigDecimal, Schema};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use chrono::{DateTime, NaiveDate};
+use num_bigint::BigInt;
+use serde::ser::{Error as _, Serialize, Serializer};
+use serde_json::value::RawValue;
+
+use crate::schema::{Source, json_of};
+use node_runtime::limits;
+
+/// Bits of a decimal: about 300 digits. Printing one takes more than linear time.
+const DECIMAL_BITS_MAX: u64 = 1_024;
+
+/// Levels of records, unions, arrays and maps. Without optimisation each takes 35 KiB of stack.
+const DEPTH_MAX: usize = 32;
+
+pub(crate) struct AvroSchema {
+    root: Schema,
+    /// Each comes after those that it references.
+    references: Vec<Schema>,
+}
+
+/// A value with its schema, which has the scale of a decimal.
+#[derive(Clone, Copy)]
+struct Typed<'a> {
+    value: &'a Value,
+    schema: &'a Schema,
+    names: &'a NamesRef<'a>,
+}
+
+impl AvroSchema {
+    pub(crate) fn compile(source: &Source) -> Result<AvroSchema, String> {
+        // Both limits are global, and only the first call sets them.
+        apache_avro::util::max_allocation_bytes(limits::DECODED_VALUE_BYTES_MAX);
+        apache_avro::util::max_decode_recursion_depth(DEPTH_MAX);
+        let texts = source.references.iter().map(|(_, text)| text);
+        let (root, mut unordered) =
+            Schema::parse_str_with_list(&source.text, texts).map_err(|error| error.to_string())?;
+        let mut references: Vec<Schema> = Vec::new();
+        while let Some(at) = unordered.iter().position(|next| resolve(&references, next).is_ok()) {
+            references.push(unordered.remove(at));
+        }
+        resolve(&references, &root)?;
+        Ok(AvroSchema { root, references })
+    }
+
+    pub(crate) fn decode(&self, mut payload: &[u8]) -> Result<Vec<u8>, String> {
+        // The registry's serializers write a value of this schema without its length.
+        if matches!(self.root, Schema::Bytes) {
+            return json_of(&BASE64.encode(payload));
+        }
+        let resolved = resolve(&self.references, &self.root)?;
+        let names = resolved.get_names().clone();
+        let reader = GenericDatumReader::builder(&self.root).resolved_writer_schemata(resolved);
+        let value = reader.build().and_then(|reader| reader.read_value(&mut payload));
+        let value = value.map_err(|error| error.to_string())?;
+        if !payload.is_empty() {
+            return Err(format!("{} bytes are left over", payload.len()));
+        }
+        json_of(&Typed { value: &value, schema: &self.root, names: &names })
+    }
+}
+
+fn resolve<'a>(references: &'a [Schema], last: &'a Schema) -> Result<ResolvedSchema<'a>, String> {
+    let all = references.iter().chain([last]).collect();
+    ResolvedSchema::new_with_schemata(all).map_err(|error| error.to_string())
+}
+
+impl<'a> Typed<'a> {
+    fn named(&self, name: &Name) -> Option<Typed<'a>> {
+        Some(Typed { schema: self.names.get(name)?, ..*self })
+    }
+}
+
+impl Serialize for Typed<'_> {
+    fn serialize<S: Serializer>(&self, json: S) -> Result<S::Ok, S::Error> {
+        let typed = |value, schema| Typed { value, schema, names: self.names };
+        let unresolved = || S::Error::custom("a type of its schema is not defined");
+        match (self.value, self.schema) {
+            (_, Schema::Ref { name }) => self.named(name).ok_or_else(unresolved)?.serialize(json),
+            (Value::Union(index, value), Schema::Union(union)) => {
+                let variant = usize::try_from(*index).ok().and_then(|at| union.variants().get(at));
+                typed(value, variant.ok_or_else(unresolved)?).serialize(json)
+            }
+            (Value::Record(values), Schema::Record(record)) => {
+                let fields = values.iter().zip(&record.fields);
+                json.collect_map(fields.map(|((name, value), of)| (name, typed(value, &of.schema))))
+            }
+            (Value::Array(items), Schema::Array(array)) => {
+                json.collect_seq(items.iter().map(|item| typed(item, &array.items)))
+            }
+            (Value::Map(values), Schema::Map(map)) => {
+                let entries = values.iter().map(|(name, value)| (name, typed(value, &map.types)));
+                BTreeMap::from_iter(entries).serialize(json)
+            }
+            (Value::Decimal(decimal), Schema::Decimal(schema)) => {
+                let scale = i64::try_from(schema.scale).map_err(S::Error::custom)?;
+                number(&BigDecimal::new(BigInt::from(decimal.clone()), scale), json)
+            }
+            (Value::BigDecimal(decimal), _) => number(decimal, json),
+            (Value::Bytes(bytes) | Value::Fixed(_, bytes), _) => {
+                BASE64.encode(bytes).serialize(json)
+            }
+            (Value::TimestampMillis(ms), _) => {
+                time(DateTime::from_timestamp_millis(*ms), *ms, json)
+            }
+            (Value::TimestampMicros(us), _) => {
+                time(DateTime::from_timestamp_micros(*us), *us, json)
+            }
+            (Value::TimestampNanos(ns), _) => {
+                time(Some(DateTime::from_timestamp_nanos(*ns)), *ns, json)
+            }
+            (Value::Date(days), _) => time(NaiveDate::from_epoch_days(*days), (*days).into(), json),
+            (Value::Float(float), _) => float.serialize(json),
+            (Value::Double(double), _) => double.serialize(json),
+            (Value::String(text), _) => text.serialize(json),
+            (other, _) => {
+                let plain = serde_json::Value::try_from(other.clone());
+                plain.map_err(S::Error::custom)?.serialize(json)
+            }
+        }
+    }
+}
+
+/// `chrono` debug-prints RFC 3339. A time beyond its range, such as "infinity", stays a number.
+fn time<S: Serializer>(time: Option<impl Debug>, stored: i64, json: S) -> Result<S::Ok, S::Error> {
+    match time {
+        Some(time) => json.collect_str(&format_args!("{time:?}")),
+        None => stored.serialize(json),
+    }
+}
+
+fn number<S: Serializer>(decimal: &BigDecimal, json: S) -> Result<S::Ok, S::Error> {
+    if decimal.as_bigint_and_scale().0.bits() > DECIMAL_BITS_MAX {
+        return Err(S::Error::custom(format!("a decimal has more than {DECIMAL_BITS_MAX} bits")));
+    }
+    RawValue::from_string(decimal.to_string()).map_err(S::Error::custom)?.serialize(json)
+}
