@@ -192,7 +192,7 @@ impl Shared {
         let limit = limit.min(policy.deadline);
         let response = match timeout_at(limit, request(connection.clone())).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) => Err(CallError::of_status(address, &status)),
+            Ok(Err(status)) => Err(connection.error_of(address, &status)),
             Err(_) => Err(CallError::deadline_passed(address, limit - begun_at)),
         };
         match &response {

@@ -13,6 +13,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 use tokio::sync::{Notify, OnceCell};
 use tokio::time::Instant;
+use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Endpoint;
 
@@ -87,7 +88,22 @@ pub(crate) struct Connection {
     pub(crate) node: Arc<OnceCell<u64>>,
     /// The connection goes to an alias instead of the requested address.
     pub(crate) is_alias: bool,
+    socket: Arc<SocketState>,
     number: u64,
+}
+
+impl Connection {
+    /// Converts the status of a failed call. HTTP/2 may report only that the connection is gone, so
+    /// the TLS error that closed the socket replaces that message.
+    pub(crate) fn error_of(&self, address: &str, status: &Status) -> CallError {
+        let error = CallError::of_status(address, status);
+        match self.socket.cause() {
+            Some(cause) if error.is_about_the_connection() => {
+                CallError { message: format!("{address}: {cause}"), ..error }
+            }
+            _ => error,
+        }
+    }
 }
 
 impl Connections {
@@ -127,8 +143,8 @@ impl Connections {
         let slot = self.slot(address);
         match slot.connecting.await {
             Ok(channel) => {
-                let Slot { number, reads, node, .. } = slot;
-                Ok(Connection { channel, reads, node, is_alias, number })
+                let Slot { number, reads, node, ended, .. } = slot;
+                Ok(Connection { channel, reads, node, is_alias, socket: ended, number })
             }
             Err(error) => {
                 let is_late = slot.begun_at.elapsed() >= self.connect_timeout;
@@ -264,6 +280,28 @@ mod tests {
         connections.get(ADDRESS).await.unwrap_err();
 
         assert_eq!((opened.load(Ordering::Relaxed), begun_at.elapsed()), (2, limit));
+    }
+
+    #[tokio::test]
+    async fn a_lost_connection_is_reported_with_the_tls_error_that_closed_it() {
+        let socket = Arc::new(SocketState::new(Arc::default()));
+        let channel = Endpoint::from_static("http://node:9400").connect_lazy();
+        let call_metadata = ConnectOptions::default().call_metadata().unwrap();
+        let connection = Connection {
+            channel: InterceptedService::new(channel, call_metadata),
+            reads: Arc::default(),
+            node: Arc::default(),
+            is_alias: false,
+            socket: Arc::clone(&socket),
+            number: 1,
+        };
+        let message = || connection.error_of(ADDRESS, &Status::cancelled("not ready")).message;
+        assert!(message().contains("not ready"), "{}", message());
+
+        let alert = std::io::Error::new(std::io::ErrorKind::InvalidData, "certificate refused");
+        drop(socket.note::<()>(std::task::Poll::Ready(Err(alert))));
+
+        assert_eq!(message(), "node:9400: certificate refused");
     }
 
     #[tokio::test(start_paused = true)]

@@ -36,7 +36,11 @@ impl SocketState {
         self.is_ended.load(Ordering::Acquire)
     }
 
-    fn note<T>(&self, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    pub(crate) fn cause(&self) -> Option<&str> {
+        self.cause.get().map(String::as_str)
+    }
+
+    pub(crate) fn note<T>(&self, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if let Poll::Ready(Err(error)) = &polled
             && error.kind() == io::ErrorKind::InvalidData
         {
@@ -64,7 +68,7 @@ impl OneShotConnector {
         let opening = self.connector.take().map(|connector| connector.connect(uri));
         let ended = Arc::clone(&self.ended);
         async move {
-            let cause = ended.cause.get().map_or("the connection has ended", String::as_str);
+            let cause = ended.cause().unwrap_or("the connection has ended");
             let ending = || io::Error::new(io::ErrorKind::NotConnected, cause.to_owned());
             let socket = opening.ok_or_else(ending)?.await?.into_inner();
             let watched: Box<dyn Socket> = Box::new(Watched { socket, ended });
