@@ -314,13 +314,17 @@ impl Plan {
         self
     }
 
-    /// Switches to event clients, and keeps only a few others.
+    /// Switches to event clients, and keeps only a few others. Two of those expect versions.
     fn with_events(mut self, rng: &mut fastrand::Rng) -> Self {
         self.producers.truncate(1);
         (self.readers, self.consumers, self.committers) = (1, 0, 1);
         let checkpoint_bytes = draw::log_uniform(rng, 500, 30_000);
         let retention_bytes = rng.bool().then(|| draw::log_uniform(rng, 2_000, 200_000));
-        Self { events: Some(EventsPlan { checkpoint_bytes, retention_bytes }), ..self }
+        Self {
+            events: Some(EventsPlan { checkpoint_bytes, retention_bytes }),
+            aggregates: 2,
+            ..self
+        }
     }
 
     /// Switches to Kafka clients, and keeps a few native ones. A plan has either Kafka groups or

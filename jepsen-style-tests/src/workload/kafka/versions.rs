@@ -1,4 +1,4 @@
-//! A Kafka producer whose records expect versions of their key, for the `aggregates` workload.
+//! A Kafka producer whose records expect versions of their key, for the clients in `aggregates`.
 
 use kafka_protocol::error::{ParseResponseErrorCode as _, ResponseError};
 use kafka_protocol::messages::ProduceRequest;
