@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use node_core::zoo::{self, Bug};
 use rocksdb::{
-    BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, Options,
+    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType,
+    DBRecoveryMode, Options,
 };
 
 use super::wal_archive::ARCHIVED_S_MAX;
@@ -24,6 +25,7 @@ const INFO_LOG_FILES_MAX: usize = 5;
 
 /// The block size of SST files. Larger than RocksDB's 4 KiB, because log keys are read in runs.
 const BLOCK_BYTES: usize = 16 << 10;
+const STATE_BLOCK_BYTES: usize = 4 << 10;
 
 const MIB: usize = 1 << 20;
 
@@ -201,8 +203,17 @@ impl RocksOptions {
 
     fn state(&self, cache: &Cache) -> Options {
         let mut table = table(cache);
+        // Most rows are heads of keys, which are looked up one at a time and at random.
+        table.set_block_size(STATE_BLOCK_BYTES);
         table.set_bloom_filter(10.0, false);
+        // Filters and indexes grow with the keys. Once they exceed the cache, a lookup reads a
+        // partition of 4 KiB instead of a file's whole filter.
+        table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
+        table.set_partition_filters(true);
         let mut options = Options::default();
+        // A filter for each memtable saves the search for a key that it does not have.
+        options.set_memtable_prefix_bloom_ratio(0.02);
+        options.set_memtable_whole_key_filtering(true);
         options.set_block_based_table_factory(&table);
         options.set_compression_type(DBCompressionType::None);
         options.set_write_buffer_size(self.log_memtable_bytes.min(STATE_MEMTABLE_BYTES_MAX));
