@@ -97,6 +97,16 @@ pub struct LogCommandBytes {
     pub bytes: Bytes,
 }
 
+impl From<Entry> for LogCommandBytes {
+    fn from(entry: Entry) -> Self {
+        let bytes = match entry.payload {
+            EntryPayload::Normal(command) => command.0,
+            EntryPayload::Blank | EntryPayload::Membership(_) => Bytes::new(),
+        };
+        Self { index: entry.log_id.index(), term: term_of(&entry.log_id), bytes }
+    }
+}
+
 /// The dependencies and settings of a [`GroupLog`].
 pub struct LogParts {
     pub group: GroupId,
@@ -220,24 +230,29 @@ impl GroupLog {
         bytes_max: usize,
     ) -> io::Result<Vec<LogCommandBytes>> {
         let entries = self.read_for(reader, indexes, bytes_max).await?;
-        let commands = entries.into_iter().map(|entry| LogCommandBytes {
-            index: entry.log_id.index(),
-            term: term_of(&entry.log_id),
-            bytes: match entry.payload {
-                EntryPayload::Normal(command) => command.0,
-                EntryPayload::Blank | EntryPayload::Membership(_) => Bytes::new(),
-            },
-        });
-        Ok(commands.collect())
+        Ok(entries.into_iter().map(LogCommandBytes::from).collect())
+    }
+
+    /// The command of one entry, unless the local copy is missing or damaged. Blocks on the disk.
+    pub fn local_command(&self, index: u64) -> Option<LogCommandBytes> {
+        let stored = || {
+            let stored = stored_entry(&*self.engine, self.group, index).ok()??;
+            wire::entry_from_stored(index, stored).ok()
+        };
+        self.cached(index).or_else(stored).map(LogCommandBytes::from)
+    }
+
+    fn cached(&self, index: u64) -> Option<Entry> {
+        let mut cached = Vec::new();
+        self.lock().copy(index, index + 1, 1, &mut cached);
+        cached.pop()
     }
 
     /// Reads the local copy of an entry; fails if it is damaged. It never attempts a repair,
     /// because the other replica may be waiting for this one.
     pub(super) fn read_whole(&self, index: u64) -> io::Result<Option<StoredEntry>> {
-        let mut cached = Vec::new();
-        self.lock().copy(index, index + 1, 1, &mut cached);
-        match cached.first() {
-            Some(entry) => Ok(Some(wire::entry_to_stored(entry))),
+        match self.cached(index) {
+            Some(entry) => Ok(Some(wire::entry_to_stored(&entry))),
             None => in_place(|| stored_entry(&*self.engine, self.group, index)),
         }
     }

@@ -1,5 +1,6 @@
 //! Follows the back pointers between the records of a key. Every call may block on the disk.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -8,6 +9,10 @@ use node_core::partition::{IndexRecord, KeyHash, PointerRow, SKIP_POINT_VERSIONS
 use super::index::IndexError;
 use super::machine::PartitionShared;
 use super::read::BatchReadError;
+use node_runtime::limits;
+
+/// The index record of a larger entry is large too, and its lookup is a small part of the read.
+const KEPT_PAYLOAD_BYTES_MAX: u32 = 16 << 10;
 
 /// The version and offset of one record of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,6 +25,8 @@ pub(super) struct BackPointers<'a> {
     shared: &'a PartitionShared,
     /// The last row used and its offsets, cached because records of a key often share an entry.
     row: Option<(Range<u64>, Row)>,
+    /// The last index records that were read, if their entries are small.
+    index_records: VecDeque<Arc<IndexRecord>>,
 }
 
 /// A row with back pointers.
@@ -30,7 +37,12 @@ enum Row {
 
 impl<'a> BackPointers<'a> {
     pub(super) fn of(shared: &'a PartitionShared) -> Self {
-        Self { shared, row: None }
+        Self { shared, row: None, index_records: VecDeque::new() }
+    }
+
+    /// Index records that reading the oldest visited records needs again.
+    pub(super) fn index_records(&mut self) -> &[Arc<IndexRecord>] {
+        self.index_records.make_contiguous()
     }
 
     /// The offset of the record before the one at `offset` that has the same key.
@@ -47,9 +59,13 @@ impl<'a> BackPointers<'a> {
         Ok(&self.row.insert(row).1)
     }
 
-    fn read_row(&self, offset: u64) -> Result<(Range<u64>, Row), BatchReadError> {
+    fn read_row(&mut self, offset: u64) -> Result<(Range<u64>, Row), BatchReadError> {
         let missing = || BatchReadError::Record { offset, reason: "the index does not have it" };
         let record = self.shared.index.read_at(offset)?.ok_or_else(missing)?;
+        if record.payload_bytes <= KEPT_PAYLOAD_BYTES_MAX {
+            self.index_records.truncate(limits::KEY_RECORDS_AT_ONCE - 1);
+            self.index_records.push_front(record.clone());
+        }
         if !record.back_pointer.is_empty() {
             return Ok((record.base_offset..record.next_offset(), Row::Index(record)));
         }

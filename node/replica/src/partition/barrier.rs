@@ -37,6 +37,8 @@ pub enum ReadError {
     Fault(#[from] BatchReadError),
     #[error("the records of the key up to version {version} are gone")]
     KeyGone { version: u64 },
+    #[error("version {version} of the key is not at offset {offset}")]
+    WrongCursor { version: u64, offset: u64 },
     #[error("the keys of offsets {offsets:?} are not indexed yet")]
     KeyIndexBehind { offsets: Range<u64> },
     #[error("the record at offset {offset} can't be taken out of its batch: {reason}")]

@@ -109,7 +109,7 @@ impl Partition {
         };
         run_in_place(WorkClass::Client, find_first_records).await?;
         while !copier.is_full() {
-            let batches = self.batches_at(&copier.wanted, usize::MAX, memory).await?;
+            let batches = self.reader.batches_at(&copier.wanted, usize::MAX, memory).await?;
             if batches.is_empty() {
                 break;
             }

@@ -4,6 +4,8 @@
 //! conditions failed. The base offset and leader epoch, which the batch's checksum does not cover,
 //! are patched in here. A batch with repeated event ids is encoded again without them.
 
+mod scattered;
+
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -96,6 +98,36 @@ impl BatchReadError {
 }
 
 impl Plan {
+    /// `records` are consecutive, and the first one contains the wanted offset.
+    fn new(wanted: Wanted, records: Vec<Arc<IndexRecord>>) -> Self {
+        let Wanted { offset, end, bytes_max } = wanted;
+        let mut plan =
+            Plan { wanted, records: Vec::new(), bytes: 0, next_offset: offset, deduplicated: 0 };
+        for record in records {
+            let before = plan.bytes;
+            for (base_offset, batch) in record.batches_with_offsets() {
+                let next_offset = base_offset + u64::from(batch.records);
+                if next_offset <= offset {
+                    continue;
+                }
+                let bytes = plan.bytes + batch.range().len();
+                let is_full = bytes > bytes_max
+                    || plan.deduplicated == limits::DEDUPLICATED_BATCHES_PER_READ_MAX;
+                if base_offset >= end || (is_full && plan.bytes > 0) {
+                    break;
+                }
+                (plan.bytes, plan.next_offset) = (bytes, next_offset);
+                plan.deduplicated += usize::from(record.left_out_of(batch).is_some());
+            }
+            let is_whole = plan.next_offset == record.next_offset();
+            plan.records.extend((plan.bytes > before).then_some(record));
+            if !is_whole {
+                break;
+            }
+        }
+        plan
+    }
+
     fn memory_bytes(&self) -> usize {
         let payloads = self.records.iter().map(|record| u64::from(record.payload_bytes));
         let payloads = usize::try_from(payloads.sum::<u64>()).unwrap_or(usize::MAX / 2);
@@ -120,34 +152,10 @@ impl BatchReader {
         bytes_max: usize,
     ) -> Result<Plan, BatchReadError> {
         let wanted = Wanted { offset, end, bytes_max };
-        let mut plan =
-            Plan { wanted, records: Vec::new(), bytes: 0, next_offset: offset, deduplicated: 0 };
         if offset >= end {
-            return Ok(plan);
+            return Ok(Plan::new(wanted, Vec::new()));
         }
-        for record in self.index.run_from(self.disk, offset, bytes_max).await? {
-            let before = plan.bytes;
-            for (base_offset, batch) in record.batches_with_offsets() {
-                let next_offset = base_offset + u64::from(batch.records);
-                if next_offset <= offset {
-                    continue;
-                }
-                let bytes = plan.bytes + batch.range().len();
-                let is_full = bytes > bytes_max
-                    || plan.deduplicated == limits::DEDUPLICATED_BATCHES_PER_READ_MAX;
-                if base_offset >= end || (is_full && plan.bytes > 0) {
-                    break;
-                }
-                (plan.bytes, plan.next_offset) = (bytes, next_offset);
-                plan.deduplicated += usize::from(record.left_out_of(batch).is_some());
-            }
-            let is_whole = plan.next_offset == record.next_offset();
-            plan.records.extend((plan.bytes > before).then_some(record));
-            if !is_whole {
-                break;
-            }
-        }
-        Ok(plan)
+        Ok(Plan::new(wanted, self.index.run_from(self.disk, offset, bytes_max).await?))
     }
 
     /// Reads for a background task, without using the clients' memory budget.

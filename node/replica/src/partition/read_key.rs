@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::Partition;
 use super::back_pointers::{BackPointers, RecordRef};
 use super::barrier::{Level, ReadError};
-use super::machine::{PartitionShared, PartitionView};
+use super::machine::PartitionView;
 use super::memory::Reservation;
 use super::read::BatchReadError;
 use super::scan::{self, Visitor};
@@ -112,8 +112,31 @@ impl Partition {
                 // Retention deleted a record after the lookup.
                 continue;
             }
+            if let Err(KeyReadError::Read(BatchReadError::Record { .. })) = &read {
+                self.check_cursor(&view, &query).await?;
+            }
             return Ok(KeyRead { staleness, ..read? });
         }
+    }
+
+    /// Tells a caller's wrong cursor from a damaged index. It walks from the key's newest record,
+    /// so it runs only after a read has failed.
+    async fn check_cursor(&self, view: &PartitionView, query: &KeyQuery) -> Result<(), ReadError> {
+        let Some(Backward { before: Some(cursor), .. }) = query.backward else { return Ok(()) };
+        let is_reached =
+            |at: RecordRef| at.version >= cursor.version && at.offset >= view.log_start;
+        let check = || {
+            let mut pointers = BackPointers::of(&self.shared);
+            match pointers.newest(KeyHash::of(&query.key), view.high_watermark)? {
+                Some((newest, skip_point))
+                    if pointers.lowest(newest, skip_point, is_reached)? == cursor =>
+                {
+                    Ok(())
+                }
+                _ => Err(ReadError::WrongCursor { version: cursor.version, offset: cursor.offset }),
+            }
+        };
+        run_in_place(WorkClass::Client, check).await
     }
 
     /// A view in which the keys of all records are indexed.
@@ -144,10 +167,20 @@ impl Partition {
             log_start: view.log_start,
             end: view.high_watermark,
         };
-        let (version, mut record_refs) =
-            run_in_place(WorkClass::Client, || wanted.find(&self.shared)).await?;
+        let find_and_read = || {
+            let mut pointers = BackPointers::of(&self.shared);
+            let (version, record_refs) = wanted.find(&mut pointers)?;
+            let offsets = record_refs.iter().rev().map(|record_ref| record_ref.offset);
+            let known = pointers.index_records();
+            let batches = self.reader.local_batches_at(offsets, known, query.bytes_max, memory);
+            Ok::<_, KeyReadError>((version, record_refs, batches))
+        };
+        let (version, mut record_refs, mut batches) =
+            run_in_place(WorkClass::Client, find_and_read).await?;
         loop {
-            let (offsets, record_set) = self.extract(query, &record_refs, memory).await?;
+            let first_batches = std::mem::take(&mut batches);
+            let (offsets, record_set) =
+                self.extract(query, &record_refs, first_batches, memory).await?;
             if query.backward.is_some() && offsets.len() < record_refs.len() && !offsets.is_empty()
             {
                 // The page was full before its newest record, so try again without the older ones.
@@ -170,10 +203,12 @@ impl Partition {
     }
 
     /// Copies as many of the oldest records as fit into one batch, and returns their offsets too.
+    /// `batches` are those of the oldest records that have been read already.
     async fn extract(
         &self,
         query: &KeyQuery,
         record_refs: &[RecordRef],
+        mut batches: VecDeque<Bytes>,
         memory: &mut Reservation,
     ) -> Result<(Vec<u64>, Bytes), KeyReadError> {
         let bytes_max = query.bytes_max.min(memory.allowance());
@@ -187,11 +222,13 @@ impl Partition {
             end: None,
         };
         while extractor.end.is_none() && !extractor.wanted.is_empty() {
-            let batches = self.batches_at(&extractor.wanted, bytes_max, memory).await?;
+            if batches.is_empty() {
+                batches = self.reader.batches_at(&extractor.wanted, bytes_max, memory).await?;
+            }
             if batches.is_empty() {
                 break;
             }
-            extractor = scan::visit(batches, extractor).await;
+            extractor = scan::visit(std::mem::take(&mut batches), extractor).await;
             // Keep the reservation non-empty, so that the read returns a partial result instead of
             // waiting for memory.
             memory.resize(extractor.copied_bytes.max(1));
@@ -204,41 +241,6 @@ impl Partition {
         }
         // `build` fails only for an empty batch or one with a producer.
         Ok((extractor.offsets, extractor.builder.build(None).unwrap_or_default()))
-    }
-
-    /// Reads the batches that contain the first few of the sorted `offsets`. Empty if memory is
-    /// short.
-    pub(super) async fn batches_at(
-        &self,
-        offsets: &VecDeque<u64>,
-        bytes_max: usize,
-        memory: &mut Reservation,
-    ) -> Result<VecDeque<Bytes>, BatchReadError> {
-        let bytes_max = bytes_max.clamp(1, limits::SCANNED_BYTES_AT_ONCE);
-        let mut batches = VecDeque::new();
-        let mut bytes = 0;
-        let mut end = 0;
-        for offset in offsets.iter().copied() {
-            if offset < end {
-                continue;
-            }
-            if bytes >= bytes_max || batches.len() == limits::KEY_RECORDS_AT_ONCE {
-                break;
-            }
-            let run = self.reader.read_within(offset..offset + 1, 1, memory).await?;
-            match run.bytes.len() {
-                0 if memory.bytes() > 0 => break,
-                0 => {
-                    return Err(BatchReadError::Record {
-                        offset,
-                        reason: "the log does not have it",
-                    });
-                }
-                length => (bytes, end) = (bytes + length, run.next_offset),
-            }
-            batches.push_back(run.bytes);
-        }
-        Ok(batches)
     }
 }
 
@@ -254,15 +256,14 @@ struct Wanted {
 
 impl Wanted {
     /// Returns the key's version and the records to read, newest first.
-    fn find(self, shared: &PartitionShared) -> Result<(u64, Vec<RecordRef>), KeyReadError> {
-        let mut pointers = BackPointers::of(shared);
+    fn find(self, pointers: &mut BackPointers<'_>) -> Result<(u64, Vec<RecordRef>), KeyReadError> {
         let newest = pointers.newest(self.key, self.end)?;
         let Some((newest, skip_point)) = newest else { return Ok((0, Vec::new())) };
         if newest.version <= self.after_version {
             return Ok((newest.version, Vec::new()));
         }
         if let Some(backward) = self.backward {
-            return Ok((newest.version, self.find_backward(&mut pointers, newest, backward)?));
+            return Ok((newest.version, self.find_backward(pointers, newest, backward)?));
         }
         let is_kept = |record_ref: RecordRef| record_ref.offset >= self.log_start;
         if !is_kept(newest) {

@@ -3,11 +3,14 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quipu_batch::{BatchError, BatchHeader, DECOMPRESSED_BYTES_MAX, Records};
+use quipu_batch::{BatchError, BatchHeader, Compression, DECOMPRESSED_BYTES_MAX, Records};
 use tokio_util::task::AbortOnDropHandle;
 
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
+
+/// Uncompressed batches up to this total size are decoded on the caller's thread.
+const INLINE_BYTES_MAX: usize = 16 << 10;
 
 /// Visits batches in order. It must keep no slice of their records.
 pub(super) trait Visitor: Send + 'static {
@@ -30,11 +33,23 @@ struct Scan<V> {
 /// Passes `batches` to the visitor, and returns the visitor.
 pub(super) async fn visit<V: Visitor>(batches: VecDeque<Bytes>, visitor: V) -> V {
     let mut scan = Scan { batches, visitor, is_large: false };
+    if is_trivial(&scan.batches) {
+        scan = scan.step();
+    }
     while !scan.batches.is_empty() {
         let threads = if scan.is_large { WorkClass::LargeBatch } else { WorkClass::SmallBatch };
         scan = detached(threads, move || scan.step()).await;
     }
     scan.visitor
+}
+
+/// Whether decoding takes less time than a switch to another thread.
+fn is_trivial(batches: &VecDeque<Bytes>) -> bool {
+    let is_plain = |batch: &Bytes| {
+        BatchHeader::parse(batch).is_ok_and(|header| header.compression == Compression::None)
+    };
+    batches.iter().map(Bytes::len).sum::<usize>() <= INLINE_BYTES_MAX
+        && batches.iter().all(is_plain)
 }
 
 /// Like [`run_blocking`], but from a separate task: a read on a stream whose client does not

@@ -116,6 +116,9 @@ impl ApiError {
             }
             ReadError::KeyIndexBehind { offsets } => Self::key_index_behind(what, offsets),
             ReadError::KeyGone { version } => Self::key_gone(what, *version),
+            ReadError::WrongCursor { .. } => {
+                Self::invalid(format!("{what}: {failure}; pass the `next` of the page before"))
+            }
             ReadError::NotCopied { .. } => {
                 Self::new(ErrorCode::NotSupported, format!("{what}: {failure}; fetch it there"))
             }
@@ -131,6 +134,12 @@ impl ApiError {
             }
             ReadError::Fault(BatchReadError::SearchUnfinished { .. }) => {
                 Self::new(ErrorCode::TimedOut, format!("{what}: {failure}; ask again to continue"))
+            }
+            ReadError::Fault(BatchReadError::Index(fault)) => {
+                tracing::warn!(what, %fault, "an index can't be read");
+                let message =
+                    format!("{what}: an index can't be read on this replica; ask another replica");
+                Self::new(ErrorCode::CorruptEntry, message)
             }
             ReadError::Fault(fault) => {
                 tracing::warn!(what, %fault, "a stored entry is not served");

@@ -106,6 +106,25 @@ fn pages_of_a_backward_read_and_of_a_list_leave_nothing_out() {
     });
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_cursor_of_another_key_is_a_wrong_request_and_no_damage() {
+    let mut fixture = Fixture::start(indexed()).await;
+    let other = Record { key: Some("other".into()), ..event(0, 0) };
+    fixture.append(&vec![Batch::of([event(0, 0), other]); 3]).await;
+    let read = async |key, version, offset| {
+        let before = Some(RecordRef { version, offset });
+        let query =
+            KeyQuery { backward: Some(Backward { before, records_max: 9 }), ..after(key, 0) };
+        fixture.partition.read_key(query, &mut Reservation::unshared()).await
+    };
+
+    assert_eq!(read("k", 3, 4).await.unwrap().offsets, [0, 2]);
+    for (version, offset) in [(3, 5), (2, 1), (3, 2), (9, 4)] {
+        let read = read("k", version, offset).await;
+        assert!(matches!(read, Err(ReadError::WrongCursor { .. })), "{version} {offset}: {read:?}");
+    }
+}
+
 #[test]
 fn an_index_that_is_built_later_reports_its_progress_and_then_has_every_record() {
     with_seeds(4, async |rng| {
