@@ -160,7 +160,7 @@ suite_zoo() {
 # A simulator without planted bugs, in which openraft validates its state at every access.
 suite_strict_sim() {
   cargo run --locked --config profile.dev.opt-level=2 --target-dir target/strict \
-    --config profile.dev.debug=false --config profile.dev.incremental=false \
+    --config profile.dev.incremental=false \
     --config profile.dev.package.validit.debug-assertions=true \
     --bin quipu-sim -- run --seed "$SEED" --runs 20 --until 30s
 }

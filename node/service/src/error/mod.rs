@@ -164,7 +164,7 @@ impl ApiError {
 
     /// Creates an error whose outcome is unknown.
     fn with_unknown_outcome(code: ErrorCode, message: impl Into<String>) -> Self {
-        debug_assert_ne!(rule(code).outcome, Certainty::Definite, "{code:?}");
+        assert_ne!(rule(code).outcome, Certainty::Definite, "{code:?}");
         Self { outcome: Outcome::Unknown, ..Self::new(code, message) }
     }
 
