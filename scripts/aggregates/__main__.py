@@ -112,7 +112,7 @@ def main() -> None:
     initdb = shutil.which("initdb") or of_debian
     if initdb is None:
         sys.exit("PostgreSQL is not installed; on Debian: apt-get install postgresql")
-    programs = Path(initdb).parent
+    programs = Path(initdb).resolve().parent
     print(run([str(programs / "postgres"), "--version"]).strip())
     ratios = []
     for _ in range(arguments.repeat):
