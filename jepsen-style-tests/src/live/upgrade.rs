@@ -8,6 +8,7 @@
 //! it succeeds. Appends may then stall, but none may be lost. All nodes are also killed at once
 //! while their stores migrate to segments.
 
+mod keys;
 mod kills;
 
 use std::fs;
@@ -21,6 +22,7 @@ use clap::Args;
 use node_core::features::SUPPORTED;
 use quipu_client::{Client, ClientConfig, NewTopic};
 
+use self::keys::KeyedTopic;
 use crate::live::NODES;
 use crate::live::final_reads::read_final_logs_of;
 use crate::live::harness::{Harness, Report};
@@ -106,7 +108,8 @@ impl Upgrade {
         let mut load = Load::start(&clients, &plan, &recorder)?;
         tokio::time::sleep(AROUND).await;
         let mut misses = Vec::new();
-        let moved = self.upgrade_rollback_upgrade(&operator, &old, &new, &mut misses).await;
+        let moved =
+            self.upgrade_rollback_upgrade(&operator, &client, &old, &new, &mut misses).await;
         tokio::time::sleep(AROUND).await;
         load.stop().await?;
         moved?;
@@ -139,6 +142,7 @@ impl Upgrade {
     async fn upgrade_rollback_upgrade(
         &self,
         operator: &Operator<'_>,
+        client: &Client,
         old: &Path,
         new: &Path,
         misses: &mut Vec<String>,
@@ -148,6 +152,11 @@ impl Upgrade {
             "plan: {first} of {NODES} nodes forward, a pause, rollback, all forward, finalize{}",
             if self.kill { "; a node is killed at every step" } else { "" }
         ));
+        let mut keyed = KeyedTopic::create(client).await?;
+        let mut check_keys = async |when: &str| {
+            keyed.check(when).await.map(|line| operator.harness.print_line(line))
+        };
+        check_keys("before the upgrade").await?;
         let old = old.display().to_string();
         let new = new.display().to_string();
         let soak = self.soak.to_string();
@@ -158,17 +167,22 @@ impl Upgrade {
             self.order(operator, &[&run[..], &["--count", "1"]].concat()).await?;
         }
         tokio::time::sleep(AROUND).await;
+        check_keys("with both releases").await?;
         let newest = SUPPORTED.max.to_string();
         if operator.quipu(&["upgrade", "finalize", "--level", &newest]).await.is_ok() {
             misses.push("a level was finalized that an old node does not speak".to_owned());
         }
         self.order(operator, &["upgrade", "rollback", "--soak", &soak]).await?;
+        check_keys("after the rollback").await?;
         self.order(operator, &run).await?;
+        check_keys("after the upgrade").await?;
         operator.quipu(&["cluster", "features"]).await?;
         if self.kill {
             kills::all_while_finalizing(operator).await?;
         }
         self.order(operator, &["upgrade", "finalize"]).await?;
+        check_keys("after finalizing").await?;
+        check_keys("at the new level").await?;
         if operator.quipu(&["upgrade", "rollback", "--soak", "0", "--patience", "1"]).await.is_ok()
         {
             misses.push("nodes were taken back after the level was finalized".to_owned());
