@@ -59,6 +59,9 @@ pub struct Plan {
     /// Clients that update aggregates with appends that are conditional on a key's version.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub aggregates: u32,
+    /// The appends of each such client before it sets `keys=indexed`; with 0 the topic begins so.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub appends_before_key_index: u32,
     /// Clients that append, search and filter events.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub events: Option<EventsPlan>,
@@ -248,6 +251,7 @@ impl Plan {
             groups: Vec::new(),
             kafka: KafkaPlan::default(),
             aggregates: 0,
+            appends_before_key_index: 0,
             events: None,
             guests: 0,
             reads_after_writes: matches!(
@@ -261,7 +265,7 @@ impl Plan {
         let plan = match options.workload {
             Workload::Mixed => plan,
             Workload::Groups => plan.with_groups(&mut rng),
-            Workload::Aggregates => Self { aggregates: rng.u32(3..=6), ..plan },
+            Workload::Aggregates => plan.with_aggregates(&mut rng),
             Workload::Kafka => plan.with_kafka(&mut rng),
             Workload::Events => plan.with_events(&mut rng),
             Workload::Access => Self { guests: 3, readers: 1, consumers: 0, ..plan },
@@ -312,6 +316,13 @@ impl Plan {
         self.churns_topics = false;
         self.faults.retain(|planned| planned.fault.name() != "retention");
         self
+    }
+
+    /// Adds clients that expect versions. In a third of the runs their topic gets its index later.
+    fn with_aggregates(self, rng: &mut fastrand::Rng) -> Self {
+        let aggregates = rng.u32(3..=6);
+        let appends_before_key_index = if rng.u8(0..3) == 0 { rng.u32(1..=60) } else { 0 };
+        Self { aggregates, appends_before_key_index, ..self }
     }
 
     /// Switches to event clients, and keeps only a few others. Two of those expect versions.

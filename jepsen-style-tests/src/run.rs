@@ -239,7 +239,7 @@ impl Simulation {
         }
         for number in 1..=plan.aggregates {
             let worker = workers.new_worker(self, plan, &format!("aggregates-{number}"));
-            all.push(aggregates::change(worker).boxed_local());
+            all.push(aggregates::change(worker, plan.appends_before_key_index).boxed_local());
         }
         if plan.churns_topics {
             let worker = workers.new_worker(self, plan, "topics");

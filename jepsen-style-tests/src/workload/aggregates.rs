@@ -23,13 +23,16 @@ pub(super) const PARTITIONS: u32 = 2;
 const PAUSE_MS_MAX: u64 = 60;
 
 /// Updates aggregates until the faults end, then reads each one to its end.
-pub async fn change(mut worker: Worker) {
+pub async fn change(mut worker: Worker, appends_before_index: u32) {
     let Some(client) = worker.client().await else { return };
     let mut topic = NewTopic::new(NAME, PARTITIONS);
-    topic.configs.insert("keys".to_owned(), "indexed".to_owned());
+    topic.configs.extend((appends_before_index == 0).then(key_index_setting));
     topic.configs.insert("checkpoint.bytes".to_owned(), "20000".to_owned());
     if !worker.create_topic(&client, topic).await {
         return;
+    }
+    if appends_before_index > 0 {
+        append_and_index(&mut worker, &client, appends_before_index).await;
     }
     let mut kafka = ConditionalProducer::new(&worker);
     let mut known = [0_u64; KEYS as usize];
@@ -40,7 +43,7 @@ pub async fn change(mut worker: Worker) {
         *version = match worker.rng.u8(0..3) {
             0 => read(&worker, &client, key, *version).await.unwrap_or(*version),
             1 => kafka.append(&mut worker, key, *version).await.unwrap_or(*version),
-            _ => append(&mut worker, &client, key, *version).await,
+            _ => append(&mut worker, &client, key, Some(*version)).await.unwrap_or(*version),
         };
     }
     for key in 0..KEYS {
@@ -58,13 +61,35 @@ pub(super) fn name_of(key: u32) -> String {
     format!("aggregate-{key}")
 }
 
-/// Appends if the key is at `version`. Returns the latest version that this client knows.
-async fn append(worker: &mut Worker, client: &Client, key: u32, version: u64) -> u64 {
+fn key_index_setting() -> (String, String) {
+    ("keys".to_owned(), "indexed".to_owned())
+}
+
+/// Appends without conditions, at least `count` times and until the topic has `keys=indexed`.
+/// Slower clients go on appending while the index is built.
+async fn append_and_index(worker: &mut Worker, client: &Client, mut count: u32) {
+    while worker.is_working() {
+        worker.pause(PAUSE_MS_MAX).await;
+        let key = worker.rng.u32(..KEYS);
+        append(worker, client, key, None).await;
+        count = count.saturating_sub(1);
+        if count == 0 && client.admin().alter_topic(NAME, [key_index_setting()]).await.is_ok() {
+            return;
+        }
+    }
+}
+
+/// Appends, with a `version` only if the key has it. Returns the key's version, if that is known.
+async fn append(
+    worker: &mut Worker,
+    client: &Client,
+    key: u32,
+    version: Option<u64>,
+) -> Option<u64> {
     let count = worker.rng.usize(1..=4);
     // Half of the appends are idempotent, so they can be retried after an unknown outcome.
     let identity = if worker.rng.bool() { client.new_producer().await.ok() } else { None };
-    let partition = client.partition_of_key(NAME, name_of(key).as_bytes()).await;
-    let Ok(partition) = partition else { return version };
+    let partition = client.partition_of_key(NAME, name_of(key).as_bytes()).await.ok()?;
     let values = worker.take_values(count);
     let records = values.iter().map(|value| AppendRecord {
         key: Some(name_of(key).into()),
@@ -74,23 +99,24 @@ async fn append(worker: &mut Worker, client: &Client, key: u32, version: u64) ->
     let op = worker.invoke(Call::AppendWith {
         partition: NUMBERS_FROM + key,
         values,
-        expect_end_offset: Some(version),
+        expect_end_offset: version,
         producer: None,
     });
-    let expect_versions = vec![KeyVersion::new(name_of(key), version)];
+    let expect_versions =
+        Vec::from_iter(version.map(|version| KeyVersion::new(name_of(key), version)));
     let options = AppendOptions { expect_versions, identity, ..AppendOptions::default() };
     match client.append(NAME, partition, records, options).await {
         Ok(appended) => {
-            worker.ok(op, Answer::Appended { base_offset: Some(version) });
-            version + u64::from(appended.record_count)
+            worker.ok(op, Answer::Appended { base_offset: version });
+            Some(version? + u64::from(appended.record_count))
         }
         Err(AppendError::VersionConflict { actual }) => {
             worker.ok(op, Answer::Conflict { end_offset: actual.version });
-            actual.version
+            Some(actual.version)
         }
         Err(error) => {
             worker.failed(op, error.code(), error.outcome(), &error);
-            version
+            None
         }
     }
 }
