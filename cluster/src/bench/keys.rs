@@ -9,7 +9,8 @@ use anyhow::ensure;
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _};
 use quipu_client::{
-    AppendOptions, AppendRecord, Client, KeyVersion, NewTopic, ProducerIdentity, ReadKeyOptions,
+    AppendOptions, AppendRecord, Client, FetchOptions, Fetched, KeyVersion, NewTopic, Position,
+    ProducerIdentity, ReadKeyOptions, ReadLevel,
 };
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -131,6 +132,15 @@ async fn add_replica(
         let begun = Instant::now();
         admin.move_replicas(MANY, 0, &[1, 2, new]).await?;
         wait_for(async || Ok(admin.list_moves().await?.is_empty())).await?;
+        // The replica votes before it has applied its last entries.
+        let end = client.list_offsets(MANY, 0, Position::Latest).await?.high_watermark;
+        let local =
+            FetchOptions { node: Some(new), level: ReadLevel::Committed, ..Default::default() };
+        let has_applied = |fetched: Fetched| fetched.high_watermark >= end;
+        wait_for(async || {
+            Ok(client.fetch(MANY, 0, end, local.clone()).await.is_ok_and(has_applied))
+        })
+        .await?;
         is_moved.set(true);
         anyhow::Ok(begun.elapsed())
     };

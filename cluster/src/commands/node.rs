@@ -160,6 +160,8 @@ fn status_text(node: &NodeStatus) -> String {
     ];
     if !node.alive {
         lines.push("it does not answer".to_owned());
+    } else if node.behind > 0 && node.behind_entries == 0 {
+        lines.push(format!("{} replicas are behind", node.behind));
     } else if node.behind > 0 {
         lines.push(format!(
             "{} replicas are behind, one by {} entries",

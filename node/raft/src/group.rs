@@ -90,7 +90,8 @@ pub struct GroupStatus {
     pub joint: bool,
     /// The effective membership is committed.
     pub membership_committed: bool,
-    /// On the leader: the last index each member is known to have.
+    /// On the leader: the last index each member is known to have. `None` also for a member that
+    /// needs a snapshot, which may take long however few entries it lacks.
     pub matched: BTreeMap<ReplicaId, Option<u64>>,
 }
 
@@ -434,8 +435,10 @@ impl RaftGroup {
             members.get(&replica).map(|node| ReplicaAddr { replica, node: *node })
         });
         let replication = metrics.replication.iter().flatten();
+        let purged = metrics.purged.map_or(0, |id| id.index());
         let matched = replication
             .map(|(replica, at)| (ReplicaId(*replica), at.as_ref().map(|id| id.index())))
+            .map(|(replica, index)| (replica, index.filter(|index| *index >= purged)))
             .collect();
         let committed_members = metrics.committed_membership_config.log_id();
         GroupStatus {

@@ -379,6 +379,11 @@ impl GroupLog {
         self.writer.wait_for_capacity().await
     }
 
+    /// Whether so many entries wait to be applied that a follower should receive no more.
+    pub fn has_apply_backlog(&self) -> bool {
+        self.lock().bytes > limits::UNAPPLIED_BYTES_MAX
+    }
+
     /// Rejects all further writes. Writes that are already queued still complete.
     pub fn close(&self) {
         self.write_state().closed = true;

@@ -50,9 +50,9 @@ fn permits_of(request: &pb::AppendEntriesRequest) -> u32 {
 impl RaftGroup {
     /// Serves a stream of appends, in order. A malformed request ends the stream.
     ///
-    /// Reading pauses while [`limits::APPEND_STREAM_BYTES_MAX`] are in flight or the log writer's
-    /// queue is full. openraft has no back-pressure, so a leader that outruns this disk would
-    /// otherwise exhaust the memory.
+    /// Reading pauses while [`limits::APPEND_STREAM_BYTES_MAX`] are in flight, the log writer's
+    /// queue is full, or apply is far behind. openraft has no back-pressure, so a leader that
+    /// outruns this replica would otherwise exhaust its memory.
     pub fn serve_appends(
         &self,
         requests: impl Stream<Item = pb::AppendEntriesRequest> + Send + 'static,
@@ -61,11 +61,21 @@ impl RaftGroup {
         let in_flight: Arc<Mutex<VecDeque<OwnedSemaphorePermit>>> = Arc::default();
         let held = in_flight.clone();
         let log = self.log().clone();
+        let raft = self.raft().clone();
+        let applied_end = self.applied_end();
         let requests = requests.then(move |request| {
             let permits = permits.clone();
             let held = held.clone();
             let log = log.clone();
+            let must_apply = !request.entries.is_empty() && log.has_apply_backlog();
+            let backlog = must_apply
+                .then(|| (applied_end.clone(), raft.metrics().borrow_watched().local_committed));
             async move {
+                // Only committed entries are awaited: this request may commit the others.
+                if let Some((mut applied_end, Some(committed))) = backlog {
+                    let has_room = |end: &u64| *end > committed.index() || !log.has_apply_backlog();
+                    drop(applied_end.wait_for(has_room).await);
+                }
                 if let Ok(permit) = permits.acquire_many_owned(permits_of(&request)).await {
                     held.lock().push_back(permit);
                 }

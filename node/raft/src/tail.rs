@@ -25,7 +25,7 @@ pub(super) struct Tail {
     pub(super) last: Option<LogId>,
     /// A contiguous suffix of the log that ends at `last`. It may be empty.
     pub(super) entries: VecDeque<Entry>,
-    bytes: usize,
+    pub(super) bytes: usize,
     /// The index after the last synced entry.
     pub(super) flushed_end: u64,
     /// The index after the last applied entry.

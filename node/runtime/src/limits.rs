@@ -200,6 +200,8 @@ pub const HEARTBEATS_TIMEOUT: Duration = Duration::from_millis(1_000);
 pub const PEER_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Bytes of one group's append stream that a follower has received but not acknowledged.
 pub const APPEND_STREAM_BYTES_MAX: usize = 8 << 20;
+/// Bytes of one group's entries in a follower's memory at which it applies before it receives more.
+pub const UNAPPLIED_BYTES_MAX: usize = APPEND_STREAM_BYTES_MAX + TAIL_BYTES_MAX;
 /// Timeout for sending and installing a snapshot, which is then sent again.
 pub const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for connecting to a peer.

@@ -138,7 +138,8 @@ fn add_group_status(
         status.behind += u32::from(!runs || !votes || lags);
         status.behind_entries = status.behind_entries.max(behind.unwrap_or(0));
     }
-    if group.replicas.len() == 1 {
+    // The destination of a move is not the only copy until it votes.
+    if group.replicas.len() == 1 && (votes || lead.is_none()) {
         status.only_copies.push(id);
         return;
     }
