@@ -216,6 +216,10 @@ impl Engine for HostDisk {
         self.read(|engine| engine.get(space, key))
     }
 
+    fn cached_row(&self, key: &[u8]) -> Option<Bytes> {
+        self.get(Space::State, key).ok()?
+    }
+
     fn scan(
         &self,
         space: Space,

@@ -406,6 +406,8 @@ fn config(label: u64, name: &str) -> NodeConfig {
         join,
         kafka_listen: Some(format!("0.0.0.0:{KAFKA_PORT}").parse().expect("an address")),
         kafka_advertise: Some(format!("{name}:{KAFKA_PORT}").parse().expect("an address")),
+        // A few entries, so that reads by key keep missing and evicting.
+        key_read_cache_bytes: 8 << 10,
         ..NodeConfig::default()
     };
     config.check().expect("valid like that of a quipud");

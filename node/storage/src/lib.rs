@@ -98,6 +98,11 @@ pub trait Engine: Send + Sync {
     /// The value of `key`.
     fn get(&self, space: Space, key: &[u8]) -> Result<Option<Bytes>, StorageError>;
 
+    /// The value of `key` in [`Space::State`], if it has one that can be read without the disk.
+    fn cached_row(&self, _key: &[u8]) -> Option<Bytes> {
+        None
+    }
+
     /// The pairs of `range`, ascending, until a limit is reached.
     fn scan(
         &self,

@@ -17,7 +17,9 @@ use crate::kit::{free_port, quipud_command, until_or_timeout};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Settings whose effect other tests check.
-const TESTED_ELSEWHERE: [&str; 9] = [
+const TESTED_ELSEWHERE: [&str; 10] = [
+    // cluster_tests::key_versions
+    "key-read-cache-bytes",
     // node/schemas/src/tests.rs
     "schema-registry-authority",
     "schema-registry-login",

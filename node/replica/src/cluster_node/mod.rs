@@ -52,7 +52,7 @@ pub use replica::{OpenError, Replica};
 use self::replica::Opener;
 use crate::linearize::Linearizer;
 use crate::liveness::{Liveness, LivenessParts};
-use crate::partition::{Partition, PartitionContext};
+use crate::partition::{EntryCache, Partition, PartitionContext};
 use crate::tables::TableRules;
 use node_raft::peer::Peers;
 use node_raft::{GroupContext, RaftGroupError, RaftTiming, ReplicaAddr};
@@ -183,6 +183,7 @@ impl ClusterNode {
             linearizer: linearizer.clone(),
             metrics: node_ctx.metrics.clone(),
             append_bytes: Arc::new(Semaphore::new(permits)),
+            entry_cache: EntryCache::new(node_ctx.config.key_read_cache_bytes),
         });
         let groups = GroupContext {
             cluster_id: cluster_id.0,

@@ -1,4 +1,4 @@
-//! Follows the back pointers between the records of a key. Every call may block on the disk.
+//! Follows the back pointers between the records of a key.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use node_core::partition::{IndexRecord, KeyHash, PointerRow, SKIP_POINT_VERSIONS};
 
+use super::Partition;
 use super::index::IndexError;
-use super::machine::PartitionShared;
-use super::read::BatchReadError;
+use super::read::{BatchReadError, Tier};
 use node_runtime::limits;
 
 /// The index record of a larger entry is large too, and its lookup is a small part of the read.
@@ -22,7 +22,9 @@ pub struct RecordRef {
 }
 
 pub(super) struct BackPointers<'a> {
-    shared: &'a PartitionShared,
+    partition: &'a Partition,
+    /// Set if calls must not block: the number of rows that they may still take from the cache.
+    cached_rows_left: Option<usize>,
     /// The last row used and its offsets, cached because records of a key often share an entry.
     row: Option<(Range<u64>, Row)>,
     /// The last index records that were read, if their entries are small.
@@ -36,13 +38,22 @@ enum Row {
 }
 
 impl<'a> BackPointers<'a> {
-    pub(super) fn of(shared: &'a PartitionShared) -> Self {
-        Self { shared, row: None, index_records: VecDeque::new() }
+    /// Every call may block on the disk.
+    pub(super) fn of(partition: &'a Partition) -> Self {
+        Self { partition, cached_rows_left: None, row: None, index_records: VecDeque::new() }
     }
 
-    /// Index records that reading the oldest visited records needs again.
-    pub(super) fn index_records(&mut self) -> &[Arc<IndexRecord>] {
-        self.index_records.make_contiguous()
+    /// Calls fail if they would block or take long.
+    pub(super) fn cached(partition: &'a Partition) -> Self {
+        Self { cached_rows_left: Some(limits::KEY_RECORDS_AT_ONCE), ..Self::of(partition) }
+    }
+
+    /// Where the same thread may look for the entries of the visited records.
+    pub(super) fn tier(&mut self) -> Tier<'_> {
+        match self.cached_rows_left {
+            Some(_) => Tier::Cache,
+            None => Tier::Disk { known: self.index_records.make_contiguous() },
+        }
     }
 
     /// The offset of the record before the one at `offset` that has the same key.
@@ -61,15 +72,27 @@ impl<'a> BackPointers<'a> {
 
     fn read_row(&mut self, offset: u64) -> Result<(Range<u64>, Row), BatchReadError> {
         let missing = || BatchReadError::Record { offset, reason: "the index does not have it" };
-        let record = self.shared.index.read_at(offset)?.ok_or_else(missing)?;
-        if record.payload_bytes <= KEPT_PAYLOAD_BYTES_MAX {
+        let Partition { context, shared, .. } = self.partition;
+        if let Some(left) = &mut self.cached_rows_left {
+            *left = left.checked_sub(1).ok_or_else(|| not_cached(offset))?;
+        }
+        let may_block = self.cached_rows_left.is_none();
+        let record = match context.entry_cache.get(self.partition.group(), offset) {
+            Some(entry) => entry.record.clone(),
+            None if may_block => shared.index.read_at(offset)?.ok_or_else(missing)?,
+            None => return Err(not_cached(offset)),
+        };
+        if may_block && record.payload_bytes <= KEPT_PAYLOAD_BYTES_MAX {
             self.index_records.truncate(limits::KEY_RECORDS_AT_ONCE - 1);
             self.index_records.push_front(record.clone());
         }
         if !record.back_pointer.is_empty() {
             return Ok((record.base_offset..record.next_offset(), Row::Index(record)));
         }
-        let row = self.shared.keys.pointers_at(offset).map_err(IndexError::from)?;
+        if !may_block {
+            return Err(not_cached(offset));
+        }
+        let row = shared.keys.pointers_at(offset).map_err(IndexError::from)?;
         row.map(|row| (row.offsets(), Row::Backfilled(row))).ok_or_else(missing)
     }
 
@@ -106,9 +129,12 @@ impl<'a> BackPointers<'a> {
         key: KeyHash,
         end: u64,
     ) -> Result<Option<(RecordRef, Option<RecordRef>)>, BatchReadError> {
-        let Some(head) = self.shared.keys.get(key).map_err(IndexError::from)? else {
-            return Ok(None);
+        let keys = &self.partition.shared.keys;
+        let head = match self.cached_rows_left {
+            Some(_) => Some(keys.get_cached(key).ok_or_else(|| not_cached(end))?),
+            None => keys.get(key).map_err(IndexError::from)?,
         };
+        let Some(head) = head else { return Ok(None) };
         let mut newest = Some(RecordRef { version: head.version, offset: head.offset_last });
         while let Some(record_ref) = newest
             && record_ref.offset >= end
@@ -148,4 +174,8 @@ impl<'a> BackPointers<'a> {
         }
         Ok(lowest)
     }
+}
+
+fn not_cached(offset: u64) -> BatchReadError {
+    BatchReadError::Record { offset, reason: "it is not cached" }
 }

@@ -78,6 +78,15 @@ impl KeyStore {
         }
     }
 
+    /// A key's head, if it has one and that can be read without blocking.
+    pub(super) fn get_cached(&self, key: KeyHash) -> Option<KeyHead> {
+        let generation = self.generation();
+        let row_key = keys::key_head(self.group, generation, key.to_bytes());
+        let stored = || row::open(&row_key, self.engine.cached_row(&row_key)?).ok();
+        let body = self.queued_row(&row_key).or_else(stored)?;
+        KeyTable::decode(body).ok()?.get(key).filter(|_| self.generation() == generation)
+    }
+
     /// The back pointers of a record that was indexed after it was appended.
     pub(super) fn pointers_at(&self, offset: u64) -> Result<Option<PointerRow>, StorageError> {
         let range = keys::numbered(KeyKind::BackPointers, self.group, offset..u64::MAX);
@@ -153,8 +162,12 @@ impl KeyStore {
         self.memory.lock().generation
     }
 
+    fn queued_row(&self, key: &Bytes) -> Option<Bytes> {
+        self.memory.lock().queued.get(key).map(|row| row.body.clone())
+    }
+
     fn row(&self, key: &Bytes) -> Result<Option<Bytes>, StorageError> {
-        let queued = self.memory.lock().queued.get(key).map(|row| row.body.clone());
+        let queued = self.queued_row(key);
         if queued.is_some() { Ok(queued) } else { row::get(&*self.engine, key) }
     }
 }

@@ -94,7 +94,7 @@ impl Partition {
         end: u64,
         memory: &mut Reservation,
     ) -> Result<KeyList, BatchReadError> {
-        let mut pointers = BackPointers::of(&self.shared);
+        let mut pointers = BackPointers::of(self);
         let mut copier = KeyCopier::default();
         let mut next = cursor.next;
         let scan_end = end.min(next.saturating_add(limits::KEY_LIST_SCANNED_MAX));
@@ -109,7 +109,7 @@ impl Partition {
         };
         run_in_place(WorkClass::Client, find_first_records).await?;
         while !copier.is_full() {
-            let batches = self.reader.batches_at(&copier.wanted, usize::MAX, memory).await?;
+            let batches = self.batches_at(&copier.wanted, usize::MAX, memory).await?;
             if batches.is_empty() {
                 break;
             }

@@ -3,7 +3,7 @@
 //! - `append`, `entry_builder`: combine queued appends into Raft entries.
 //! - `barrier`: read consistency levels; `fetch`: reads with long polling.
 //! - `read`, `index`: offset → entry → batches.
-//! - `read_key`, `list_keys`, `back_pointers`: reads of a topic that indexes its keys.
+//! - `read_key`, `list_keys`, `back_pointers`, `entry_cache`: reads by key.
 //! - `key_store`: the rows of keys and ids; `pages` sends them to a new replica; `backfill` adds
 //!   the keys of older records.
 //! - `select`: filtered reads; `events`: the index of event ids and links; `event_rules`: how
@@ -22,6 +22,7 @@ mod backfill;
 mod barrier;
 pub mod decode;
 mod entry_builder;
+mod entry_cache;
 mod event_rules;
 mod events;
 mod fetch;
@@ -54,6 +55,7 @@ use tokio::sync::{RwLock, Semaphore, watch};
 pub use append::{AppendError, Appended, Appender, NewAppend, Ticket};
 pub use back_pointers::RecordRef;
 pub use barrier::{Level, ReadError};
+pub(crate) use entry_cache::EntryCache;
 pub use event_rules::EventRules;
 pub use events::{FindQuery, Found};
 pub use fetch::{FetchQuery, Fetched, OffsetPosition, OffsetQuery, OffsetsFound};
@@ -78,6 +80,7 @@ pub struct PartitionContext {
     pub metrics: Arc<Metrics>,
     /// Limits the bytes of pending appends on this node; one permit for each byte.
     pub(crate) append_bytes: Arc<Semaphore>,
+    pub(crate) entry_cache: EntryCache,
 }
 
 /// One partition's replica.

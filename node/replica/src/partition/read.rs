@@ -14,6 +14,7 @@ use node_core::cause::Cause;
 use node_core::partition::IndexRecord;
 use node_core::zoo::{self, Bug};
 
+pub(super) use self::scattered::Tier;
 use super::index::{IndexError, OffsetIndex};
 use super::memory::{NoMemoryError, Reservation};
 use super::scan;

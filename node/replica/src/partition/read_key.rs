@@ -126,7 +126,7 @@ impl Partition {
         let is_reached =
             |at: RecordRef| at.version >= cursor.version && at.offset >= view.log_start;
         let check = || {
-            let mut pointers = BackPointers::of(&self.shared);
+            let mut pointers = BackPointers::of(self);
             match pointers.newest(KeyHash::of(&query.key), view.high_watermark)? {
                 Some((newest, skip_point))
                     if pointers.lowest(newest, skip_point, is_reached)? == cursor =>
@@ -167,16 +167,20 @@ impl Partition {
             log_start: view.log_start,
             end: view.high_watermark,
         };
-        let find_and_read = || {
-            let mut pointers = BackPointers::of(&self.shared);
+        let mut find_and_read = |mut pointers: BackPointers<'_>| {
             let (version, record_refs) = wanted.find(&mut pointers)?;
             let offsets = record_refs.iter().rev().map(|record_ref| record_ref.offset);
-            let known = pointers.index_records();
-            let batches = self.reader.local_batches_at(offsets, known, query.bytes_max, memory);
+            let batches = self.local_batches_at(offsets, pointers.tier(), query.bytes_max, memory);
             Ok::<_, KeyReadError>((version, record_refs, batches))
         };
         let (version, mut record_refs, mut batches) =
-            run_in_place(WorkClass::Client, find_and_read).await?;
+            match find_and_read(BackPointers::cached(self)) {
+                Ok(found) => found,
+                Err(_) => {
+                    run_in_place(WorkClass::Client, || find_and_read(BackPointers::of(self)))
+                        .await?
+                }
+            };
         loop {
             let first_batches = std::mem::take(&mut batches);
             let (offsets, record_set) =
@@ -223,7 +227,7 @@ impl Partition {
         };
         while extractor.end.is_none() && !extractor.wanted.is_empty() {
             if batches.is_empty() {
-                batches = self.reader.batches_at(&extractor.wanted, bytes_max, memory).await?;
+                batches = self.batches_at(&extractor.wanted, bytes_max, memory).await?;
             }
             if batches.is_empty() {
                 break;

@@ -283,6 +283,17 @@ pub const SETTINGS: &[Setting] = &[
         show: |config| integer(config.disk_reserve_bytes),
     },
     Setting {
+        key: "key-read-cache-bytes",
+        placeholder: "BYTES",
+        help: "Memory for records that were read by their keys",
+        required: false,
+        set: |config, text| {
+            bytes(text, 0..=limits::SETTING_BYTES_MAX)
+                .map(|bytes| config.key_read_cache_bytes = bytes)
+        },
+        show: |config| integer(config.key_read_cache_bytes),
+    },
+    Setting {
         key: "storage-cache-bytes",
         placeholder: "BYTES",
         help: "Memory for blocks read from disk",

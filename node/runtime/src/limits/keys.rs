@@ -21,6 +21,8 @@ pub const KEY_LIST_SCANNED_MAX: u64 = 65_536;
 pub const KEY_RECORDS_MAX: u64 = 4_096;
 /// Batches that a read by key loads before it decodes them together.
 pub const KEY_RECORDS_AT_ONCE: usize = 64;
+/// The largest entry that reads by key cache. A larger one has mostly records of other keys.
+pub const CACHED_ENTRY_BYTES_MAX: u64 = 128 << 10;
 /// Checkpoints whose key changes are read in one scan, after the log start has passed them.
 pub const CHECKPOINT_KEYS_SCANNED_MAX: usize = 4;
 /// Checkpoints that the log start of a table of keys in memory may pass in one step. Merging their

@@ -290,6 +290,10 @@ impl Engine for MemoryEngine {
         Ok(Some(value))
     }
 
+    fn cached_row(&self, key: &[u8]) -> Option<Bytes> {
+        self.get(Space::State, key).ok()?
+    }
+
     fn scan(
         &self,
         space: Space,

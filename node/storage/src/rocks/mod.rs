@@ -33,7 +33,8 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{
-    ColumnFamily, DB, DBRawIterator, FlushOptions, ReadOptions, WaitForCompactOptions, WriteOptions,
+    ColumnFamily, DB, DBRawIterator, FlushOptions, ReadOptions, ReadTier, WaitForCompactOptions,
+    WriteOptions,
 };
 
 use self::errors::{Operation, translate};
@@ -184,6 +185,13 @@ impl Engine for RocksEngine {
         let found = self.store.db.get_pinned_cf(self.store.family(space), key);
         let found = found.map_err(|error| self.store.failed(Operation::Read, &error))?;
         Ok(found.map(|value| Bytes::copy_from_slice(&value)))
+    }
+
+    fn cached_row(&self, key: &[u8]) -> Option<Bytes> {
+        let mut options = ReadOptions::default();
+        options.set_read_tier(ReadTier::BlockCache);
+        let found = self.store.db.get_pinned_cf_opt(self.store.family(Space::State), key, &options);
+        Some(Bytes::copy_from_slice(&found.ok()??))
     }
 
     fn scan(

@@ -140,6 +140,10 @@ impl Engine for SegmentEngine {
         Ok(self.store.entries(pair)?.pop().map(|(_, value)| value))
     }
 
+    fn cached_row(&self, key: &[u8]) -> Option<Bytes> {
+        self.store.rows.cached_row(key)
+    }
+
     fn scan(
         &self,
         space: Space,

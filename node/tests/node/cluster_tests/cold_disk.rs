@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use parking_lot::{Condvar, Mutex};
 
+use super::key_versions::append_at;
 use super::*;
 use node_replica::partition::{OffsetPosition, OffsetQuery, Reservation};
 use node_runtime::env::WorkClass;
@@ -141,6 +142,35 @@ async fn while_a_cold_disk_is_read_the_group_votes_and_takes_appends() {
     }
     assert_eq!(found.await.expect("no panic").expect("it is found").offset, 0);
     assert!(hash.await.expect("no panic").is_some());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_cannot_apply_stops_receiving_entries() {
+    const ENTRIES: u64 = 40;
+    let disks: [Arc<ColdDisk>; 3] = Default::default();
+    let mut nodes = Vec::new();
+    for (disk, label) in disks.iter().zip(1..) {
+        nodes.push(start_on(label, free_port(), Disk::Given(disk.clone()), &[]).await);
+    }
+    form_cluster(&nodes).await;
+    create_topic(&nodes[0], "t", 1, TopicConfig { keys_indexed: true, ..Default::default() }).await;
+    assert_eq!(append_at(&nodes, "first", 0, "v").await, Ok(0));
+    let follower = usize::from(leader(&nodes, "t", 0).await.address == nodes[0].address);
+    let partition = wait_for_replica(&nodes[follower], "t", 0).await;
+    let has = async |end| (partition.view().high_watermark == end).then_some(());
+    until("the first record", async || has(1).await).await;
+
+    // Apply reads the version of each new key.
+    disks[follower].set_cold(true);
+    let value = "v".repeat(1_000_000);
+    for key in 1..=ENTRIES {
+        assert_eq!(append_at(&nodes, &key.to_string(), 0, &value).await, Ok(key));
+    }
+    until("a backlog", async || partition.raft().log().has_apply_backlog().then_some(())).await;
+    let received = partition.raft().summary().last_index;
+    disks[follower].set_cold(false);
+    assert!(received < Some(ENTRIES * 3 / 4), "{received:?}");
+    until("all records", async || has(ENTRIES + 1).await).await;
 }
 
 /// Tasks should not migrate between threads, because each thread that runs them retains memory.

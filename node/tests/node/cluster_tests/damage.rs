@@ -8,14 +8,19 @@ use node_raft::RaftGroup;
 use node_runtime::config::TableLogs;
 use node_storage::{Durability, Engine, WriteBatch};
 
-/// Starts three nodes on simulated disks, ordered by node id, with one partition whose replicas all
-/// hold `values`.
-async fn three_with(engines: &[Arc<MemoryEngine>], values: &[&str]) -> (Vec<TestNode>, GroupId) {
+/// Forms a cluster on simulated disks. The nodes are ordered by their ids.
+pub(super) async fn cluster_on(engines: &[Arc<MemoryEngine>]) -> Vec<TestNode> {
     let mut nodes = Vec::new();
     for (engine, label) in engines.iter().zip(1..) {
         nodes.push(start_on(label, free_port(), simulated_disk(engine), &[]).await);
     }
     form_cluster(&nodes).await;
+    nodes
+}
+
+/// Starts three nodes with one partition whose replicas all hold `values`.
+async fn three_with(engines: &[Arc<MemoryEngine>], values: &[&str]) -> (Vec<TestNode>, GroupId) {
+    let nodes = cluster_on(engines).await;
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     for value in values {
         append(&nodes, "t", 0, value).await;
@@ -32,12 +37,12 @@ async fn three_with(engines: &[Arc<MemoryEngine>], values: &[&str]) -> (Vec<Test
 }
 
 /// Syncs the disk, then flips a bit in the durable value of `key`.
-fn damage(engine: &MemoryEngine, space: Space, key: &[u8]) {
+pub(super) fn damage(engine: &MemoryEngine, space: Space, key: &[u8]) {
     engine.write(WriteBatch::new(), Durability::Synced).expect("memory");
     assert!(engine.damage(space, key, Damage::FlipBit { bit: 77 }));
 }
 
-fn engines() -> Vec<Arc<MemoryEngine>> {
+pub(super) fn engines() -> Vec<Arc<MemoryEngine>> {
     (0..3).map(|_| Arc::new(MemoryEngine::new())).collect()
 }
 

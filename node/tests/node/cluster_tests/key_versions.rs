@@ -3,10 +3,12 @@
 
 use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
 
+use super::damage::{cluster_on, damage, engines};
 use super::*;
 use node_replica::partition::{AppendError, KeyQuery, ReadError};
 use node_service::append::{Append, validate_and_enqueue};
 use node_service::names;
+use node_storage::Engine as _;
 
 /// A topic with indexed keys, whose retention is small enough to delete most of a test's records.
 fn indexed() -> TopicConfig {
@@ -35,7 +37,12 @@ fn event(key: &str, version: Option<u64>, value: &str) -> NewAppend {
 }
 
 /// Appends if the key is at `version`. Returns the offset, or the actual version as the error.
-async fn append_at(nodes: &[TestNode], key: &str, version: u64, value: &str) -> Result<u64, u64> {
+pub(super) async fn append_at(
+    nodes: &[TestNode],
+    key: &str,
+    version: u64,
+    value: &str,
+) -> Result<u64, u64> {
     until("an append", async || {
         let partition = partition_of(leader(nodes, "t", 0).await, "t", 0)?;
         let ticket = partition.enqueue(event(key, Some(version), value)).await.ok()?;
@@ -217,6 +224,72 @@ async fn an_index_is_finished_while_appends_go_on() {
         ticket.answer().await.expect("appended");
     }
     assert_eq!(append_at(&nodes, "a", 0, "late").await, Err(count));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_version_is_not_served_and_the_next_append_replaces_its_replica() {
+    let engines = engines();
+    let nodes = cluster_on(&engines).await;
+    create_topic(&nodes[0], "t", 1, indexed()).await;
+    assert_eq!(append_at(&nodes, "a", 0, "first").await, Ok(0));
+    let follower = usize::from(leader(&nodes, "t", 0).await.address == nodes[0].address);
+    let (node, engine) = (&nodes[follower], &engines[follower]);
+    let damaged = wait_for_replica(node, "t", 0).await;
+    let row = keys::key_head(damaged.group(), None, KeyHash::of(b"a").to_bytes());
+    until("the row", async || engine.get(Space::State, &row).expect("it is read")).await;
+    damage(engine, Space::State, &row);
+
+    let read = async || read_key(node, Level::Linearizable, "a", 0).await;
+    let error = until("a read of the row", async || read().await.err()).await;
+    assert!(matches!(error, ReadError::Fault(_)), "{error}");
+    assert_eq!(append_at(&nodes, "a", 1, "second").await, Ok(1));
+    let repaired = until("a new replica", async || read().await.ok()).await;
+    assert_eq!(repaired, (vec!["first".to_owned(), "second".to_owned()], 2));
+    assert!(wait_for_replica(node, "t", 0).await.replica() > damaged.replica());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_needs_a_snapshot_is_not_caught_up_however_few_entries_it_lacks() {
+    let mut nodes = cluster_on(&engines()).await;
+    create_topic(&nodes[0], "t", 1, indexed()).await;
+    let caught_up = async |nodes: &[TestNode], count: usize| {
+        let node = leader(nodes, "t", 0).await;
+        let group = partition_of(node, "t", 0)?.group();
+        let lead = node.cluster_node().own_report().replicas.remove(&group)?.leads?;
+        (lead.caught_up_voters().count() == count).then_some(())
+    };
+    until("three voters", async || caught_up(&nodes, 3).await).await;
+    let follower = usize::from(leader(&nodes, "t", 0).await.address == nodes[0].address);
+    nodes.remove(follower).stop().await;
+    for version in 0..10 {
+        append_at(&nodes, "a", version, &"v".repeat(5_000)).await.expect("nobody else writes");
+    }
+    until("two voters", async || caught_up(&nodes, 2).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_is_read_from_the_log_only_once_unless_the_cache_is_off() {
+    for key_read_cache_bytes in [0, 1 << 20] {
+        let (engine, port) = (Arc::new(MemoryEngine::new()), free_port());
+        let config = NodeConfig { key_read_cache_bytes, ..config_of(1, port, &[]) };
+        let start = || start_with(config.clone(), env_with(simulated_disk(&engine)));
+        let nodes = [start().await.expect("it starts")];
+        form_cluster(&nodes).await;
+        create_unreplicated_topic(&nodes[0], "t", 1, indexed()).await;
+        for version in 0..2 {
+            assert_eq!(append_at(&nodes, "a", version, "v").await, Ok(version));
+        }
+        let raft = wait_for_replica(&nodes[0], "t", 0).await.raft().clone();
+        let entry = keys::log_entry(raft.group(), raft.summary().last_index.expect("two") - 1);
+        // After a restart, the Raft layer has no entries in memory.
+        let [node] = nodes;
+        node.stop().await;
+        let node = start().await.expect("it starts");
+        let read = async || read_key(&node, Level::Linearizable, "a", 0).await;
+        let first = until("a read", async || read().await.ok()).await;
+        damage(&engine, Space::Log, &entry);
+        assert_eq!(read().await.ok(), (key_read_cache_bytes > 0).then_some(first));
+    }
 }
 
 /// These appends bypass validation, like those that an earlier release accepted.

@@ -108,6 +108,7 @@ impl Fixture {
             linearizer: Linearizer { cluster_id, peers, liveness, metrics: metrics.clone() },
             metrics,
             append_bytes: Arc::new(Semaphore::new(64 << 20)),
+            entry_cache: EntryCache::new(16 << 10),
         });
         let topic = TopicName::new("t").unwrap();
         let parts = PartitionParts { topic, config, context, raft, shared, activity };

@@ -125,6 +125,23 @@ async fn a_cursor_of_another_key_is_a_wrong_request_and_no_damage() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_cache_keeps_the_entries_that_were_read_last_and_serves_no_deleted_record() {
+    let mut fixture = Fixture::start(indexed()).await;
+    for _ in 0..50 {
+        fixture.append(&[Batch::of([event(0, 0)])]).await;
+    }
+    check(&fixture, after("k", 0)).await;
+    let (cache, group) = (&fixture.partition.context.entry_cache, fixture.partition.group());
+    let is_cached = [0, 40, 49, 50].map(|offset| cache.get(group, offset).is_some());
+    assert_eq!(is_cached, [false, true, true, false]);
+    assert!(cache.get(GroupId(group.0 - 1), 49).is_none());
+    fixture.trim(45).await;
+    for after_version in [40, 45] {
+        check(&fixture, after("k", after_version)).await;
+    }
+}
+
 #[test]
 fn an_index_that_is_built_later_reports_its_progress_and_then_has_every_record() {
     with_seeds(4, async |rng| {
