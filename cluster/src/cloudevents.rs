@@ -31,8 +31,8 @@ const CONTENT_TYPE: &str = "content-type";
 const JSON_ATTRIBUTES: &str = "quipu_ce_json";
 /// Header with the comma-separated names of null members, which CloudEvents treats as absent.
 const NULL_MEMBERS: &str = "quipu_ce_null";
-/// Header with the data's encoding: `base64` if the event had `data_base64`, or `text` if the value
-/// is a string's content that would be mistaken for JSON.
+/// Header with the data's encoding: `base64` if the event had `data_base64`, `text` if the value is
+/// a string's content that would be mistaken for JSON, or `json` if the content type was implied.
 const DATA_FORM: &str = "quipu_ce_data";
 const REQUIRED: [&str; 4] = ["specversion", "id", "source", "type"];
 
@@ -89,6 +89,11 @@ pub(crate) fn record_of_line(line: &[u8]) -> Result<EventRecord, EventError> {
                 let (value, form) = value_of_data(raw, content_type.as_deref())?;
                 record.set_value(value)?;
                 data_form = form;
+                // Only the JSON format implies this type. Without it, SDKs return bytes.
+                if content_type.is_none() {
+                    record.headers.push(Header::new(CONTENT_TYPE, "application/json"));
+                    data_form = Some("json");
+                }
             }
             _ if is_null(raw) => {
                 check_name(name)?;
@@ -149,6 +154,7 @@ pub(crate) fn line_of_record(
             }
         }
     }
+    attributes.retain(|(name, _)| *name != "datacontenttype" || data_form != "json");
     // The JavaScript SDK writes `datacontenttype` as two headers. Of repeated ones the last counts.
     let mut seen = BTreeSet::new();
     attributes.reverse();
@@ -170,7 +176,7 @@ pub(crate) fn line_of_record(
         }
         return invalid(
             "not a CloudEvent: the record has no header `ce_specversion`; --decode adds it if the \
-             topic has paths to an id, a source and a type",
+             topic's paths find an id, a source and a type in the record",
         );
     }
 

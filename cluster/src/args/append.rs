@@ -50,6 +50,9 @@ pub(crate) struct AppendArgs {
     /// Header of all records, NAME=VALUE or "NAME: VALUE"; may be repeated
     #[arg(short = 'H', long = "header", value_name = "HEADER")]
     pub(crate) headers: Vec<HeaderArg>,
+    /// Leave out the input's headers of this name, in any case; may be repeated
+    #[arg(long = "drop-header", value_name = "NAME")]
+    pub(crate) dropped_headers: Vec<String>,
     /// Path of the timestamp in each JSON line: RFC 3339, or seconds, milliseconds or microseconds
     /// since 1970
     #[arg(long, value_name = "PATH")]

@@ -4,14 +4,14 @@
 //! the latest poll are committed. A record that nobody has read is therefore never committed.
 
 use std::io::Stdout;
-use std::pin::pin;
 
 use futures::FutureExt as _;
+use futures::future::join_all;
 use quipu_client::{
-    ConsumeError, ConsumerConfig, GroupConfig, GroupConsumeError, GroupConsumer, Listener,
-    PartitionEvent, ReadError,
+    Client, ConsumeError, ConsumerConfig, GroupConfig, GroupConsumeError, GroupConsumer, Listener,
+    PartitionEvent, Position, ReadError, TopicPartition,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::args::{ConsumeArgs, DEFAULT_FORMAT, GlobalArgs};
 use crate::commands::connect;
@@ -63,6 +63,9 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
         let _ = timeout(FINAL_REQUEST_TIMEOUT, consumer.leave()).await;
         return ended;
     }
+    if ended.is_ok() && !printer.is_done() {
+        note_unread(&client, &consumer).await;
+    }
     if ended.is_err() {
         let has_uncommitted = !consumer.uncommitted().is_empty();
         let closed = timeout(FINAL_REQUEST_TIMEOUT, consumer.close()).await;
@@ -80,6 +83,7 @@ async fn consume(
     printer: &mut Printer,
     reader: &PipeReader<Stdout>,
 ) -> anyhow::Result<()> {
+    let mut idle_since = Instant::now();
     while !printer.is_done() {
         let next = async {
             // With `--count`, take single records: the unprinted rest of a batch would be committed
@@ -89,10 +93,9 @@ async fn consume(
                 None => consumer.next_batch().await,
             }
         };
-        let mut next = pin!(next);
         let records = match args.idle_exit {
             None => next.await,
-            Some(idle) => match timeout(idle, &mut next).await {
+            Some(idle) => match timeout(idle.saturating_sub(idle_since.elapsed()), next).await {
                 Ok(records) => records,
                 Err(_) => return Ok(()),
             },
@@ -102,12 +105,37 @@ async fn consume(
                 printer.print(&records)?;
                 printer.flush()?;
                 reader.has_read_all().await?;
+                idle_since = Instant::now();
             }
             Err(error) if error.retriable() => note(&format!("{error}; trying again")),
             Err(error) => return Err(with_advice(error, args)),
         }
     }
     Ok(())
+}
+
+/// Names the partitions that are not known to be read to their end. Reads are retried for longer
+/// than `--idle-exit` usually waits, so a failure would otherwise look like the end of the log.
+async fn note_unread(client: &Client, consumer: &GroupConsumer) {
+    if consumer.member().is_none() {
+        return note("the time has passed, but this consumer is not a member of the group");
+    }
+    let unread = consumer.assignment().into_iter().map(async |assigned| {
+        let TopicPartition { topic, partition } = &assigned;
+        let end = client.list_offsets(topic, *partition, Position::Latest);
+        let position = consumer.position(topic, *partition);
+        match timeout(FINAL_REQUEST_TIMEOUT, end).await {
+            Ok(Ok(end)) if position >= Some(end.high_watermark) => None,
+            _ => Some(assigned),
+        }
+    });
+    let unread = Vec::from_iter(join_all(unread).await.into_iter().flatten());
+    if !unread.is_empty() {
+        note(&format!(
+            "not read to the end: {}; if reads fail, `quipu read` with the same filter says why",
+            partitions_text(&unread)
+        ));
+    }
 }
 
 /// Adds advice to errors about records that retention deleted or that are malformed.

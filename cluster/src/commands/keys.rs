@@ -18,7 +18,13 @@ pub(super) async fn list(global: &GlobalArgs, args: KeysArgs) -> anyhow::Result<
         let mut cursor = None;
         while left > 0 {
             let max_keys = u32::try_from(left).unwrap_or(u32::MAX);
-            let page = client.list_keys(&args.topic, partition, cursor, max_keys).await?;
+            let page = client.list_keys(&args.topic, partition, cursor, max_keys).await;
+            let page = page.map_err(|error| match error {
+                ReadError::OffsetOutOfRange { .. } => anyhow::Error::new(error).context(
+                    "the list is incomplete, because records were deleted meanwhile; list again",
+                ),
+                error => error.into(),
+            })?;
             left = left.saturating_sub(page.keys.len());
             let mut out = Vec::new();
             for KeyVersion { key, version } in page.keys {

@@ -43,19 +43,13 @@ pub(super) struct Printer {
     left: Option<u64>,
     out: Vec<u8>,
     has_printed: bool,
-    has_noted_undecodable: bool,
+    undecodable_count: u64,
 }
 
 impl Printer {
     /// Creates a printer for at most `count` records.
     pub(super) fn new(format: RecordFormat, count: Option<u64>) -> Printer {
-        Printer {
-            format,
-            left: count,
-            out: Vec::new(),
-            has_printed: false,
-            has_noted_undecodable: false,
-        }
+        Printer { format, left: count, out: Vec::new(), has_printed: false, undecodable_count: 0 }
     }
 
     pub(super) fn is_done(&self) -> bool {
@@ -72,7 +66,9 @@ impl Printer {
         client: &Client,
         records: &mut [ConsumedRecord],
     ) -> anyhow::Result<()> {
-        for of_topic in records.chunk_by_mut(|a, b| a.topic == b.topic) {
+        let left = self.left.and_then(|left| usize::try_from(left).ok()).unwrap_or(usize::MAX);
+        let count = records.len().min(left);
+        for of_topic in records[..count].chunk_by_mut(|a, b| a.topic == b.topic) {
             let reader = client.event_reader(&of_topic[0].topic, &*of_topic).await?;
             of_topic.iter_mut().for_each(|record| *record = self.decoded(&reader, record));
         }
@@ -87,10 +83,15 @@ impl Printer {
     ) -> ConsumedRecord {
         let event = reader.event(record);
         let decoded = record.in_binary_mode(&event);
-        if let Some(error) = event.error()
-            && !std::mem::replace(&mut self.has_noted_undecodable, true)
-        {
-            note(&format!("can't decode {}: {}", position(record), cell(Some(&error.to_string()))));
+        if let Some(error) = event.error().filter(|_| !self.is_done()) {
+            self.undecodable_count += 1;
+            if self.undecodable_count == 1 {
+                note(&format!(
+                    "can't decode {}: {}",
+                    position(record),
+                    cell(Some(&error.to_string()))
+                ));
+            }
         }
         decoded
     }
@@ -132,6 +133,14 @@ impl Printer {
                 Err(PipeClosedError.into())
             }
             Err(error) => Err(error).context("can't write to stdout"),
+        }
+    }
+}
+
+impl Drop for Printer {
+    fn drop(&mut self) {
+        if self.undecodable_count > 1 {
+            note(&format!("records that could not be decoded: {}", self.undecodable_count));
         }
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::args::{CreateArgs, GlobalArgs, Setting, TopicCommand};
 use crate::commands::{confirm, connect, is_json};
 use crate::output::table::{Column, NONE, grouped, table};
-use crate::output::{print, print_json, print_line};
+use crate::output::{note, print, print_json, print_line};
 
 /// Timeout for optional details, so that a leaderless partition or an unavailable group coordinator
 /// doesn't block the description.
@@ -34,6 +34,10 @@ const NO_CLEANUP_NOTE: &str = "With an empty cleanup.policy this topic keeps all
 /// Replaces [`RETENTION_NOTE`] if the caller may not see the retention settings.
 const HIDDEN_NOTE: &str = "The other settings need the permission describe-configs.";
 
+/// Printed after a topic without a partitioner got a key index.
+const PARTITIONER_NOTE: &str = "keys are looked up by murmur2; set partitioner=crc32 if librdkafka \
+    wrote them with its default, and otherwise partitioner=murmur2";
+
 /// Printed after partitions were added.
 const KEYS_NOTE: &str = "New records of a key may go to another partition than its older ones.\n\
     Running producers use the new partitions within a minute.";
@@ -49,8 +53,13 @@ pub(super) async fn run(global: &GlobalArgs, command: TopicCommand) -> anyhow::R
         }
         TopicCommand::Set { topic, settings } => {
             let client = connect(global).await?;
+            let sets_keys = settings.iter().any(|set| set.name == "keys" && set.value == "indexed");
             let settings = settings.into_iter().map(|Setting { name, value }| (name, value));
             let topic = client.admin().alter_topic(&topic, settings).await?;
+            let is_unchecked = topic.configs.get("partitioner").is_none_or(|name| name == "none");
+            if sets_keys && is_unchecked && topic.partitions.len() > 1 {
+                note(PARTITIONER_NOTE);
+            }
             describe(global, &client, &topic).await
         }
         TopicCommand::Partitions { topic, count } => add_partitions(global, &topic, count).await,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use quipu_client::{Client, Events, Trace};
+use quipu_event::Attribute;
 
 use crate::args::{DEFAULT_FORMAT, GetArgs, GlobalArgs, SearchArgs, TraceArgs};
 use crate::commands::printer::{self, Printer};
@@ -105,6 +106,13 @@ async fn not_found(client: &Client, events: &Events, args: &SearchArgs) -> anyho
             position(record),
             cell(reason.as_ref())
         ));
+    }
+    if let [topic] = topics[..]
+        && let Ok(described) = client.admin().describe_topic(topic).await
+        && let Some(path) = described.configs.get(Attribute::Id.setting())
+        && !path.is_empty()
+    {
+        note(&format!("{topic} takes ids from {}; events without it have none", cell(Some(path))));
     }
     bail!("there is no event {:?} in {}", args.id, topics.join(", "))
 }

@@ -129,6 +129,11 @@ impl<R: AsyncBufRead + Unpin> Input<R> {
             Input::Undecided(lines) => {
                 let Some(mut lines) = lines.take() else { return Ok(None) };
                 let first = lines.next().await?;
+                if first.as_ref().is_some_and(|first| first.bytes.trim_ascii() == b"{") {
+                    note(
+                        "each line becomes a record; -i array appends indented JSON objects whole",
+                    );
+                }
                 let Some(start) = first.as_ref().filter(|first| begins_array(&first.bytes)) else {
                     *self = Input::Lines { lines, skips_blank: false };
                     return Ok(first);

@@ -44,6 +44,9 @@ pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parse
             )
         })?);
     }
+    for name in &args.dropped_headers {
+        record.headers.retain(|header| !header.name.eq_ignore_ascii_case(name.as_bytes()));
+    }
     record.headers.extend(args.headers.iter().map(|header| header.0.clone()));
     Ok(Parsed { record, partition })
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use quipu_batch::names;
 use quipu_client::ConsumedRecord;
 
 use super::event::{EventSummary, cell};
@@ -28,13 +29,14 @@ impl TraceTree {
         records.sort_by_key(|record| {
             (record.timestamp_ms, &record.topic, record.partition, record.offset)
         });
-        let ids = records.iter().enumerate().rev();
-        let ids: BTreeMap<_, _> =
-            ids.filter_map(|(at, record)| Some((record.envelope().id?, at))).collect();
+        let mut ids = BTreeMap::new();
+        for (at, record) in records.iter().enumerate().rev() {
+            ids.extend(qualified(record.envelope().id, record).map(|id| (id, at)));
+        }
         let mut effects = vec![Vec::new(); records.len()];
         let mut roots = Vec::new();
         for (at, record) in records.iter().enumerate() {
-            match record.envelope().cause.and_then(|id| ids.get(id)) {
+            match qualified(record.envelope().cause, record).find_map(|id| ids.get(&id)) {
                 Some(cause) => effects[*cause].push(at),
                 None => roots.push(at),
             }
@@ -105,6 +107,18 @@ impl TraceTree {
         }
         text
     }
+}
+
+/// Returns an id with the record's correlation and source, with one of them, and alone. A cause is
+/// named only by its id, which several sources may use, so the closest of these decides.
+fn qualified<'a>(
+    id: Option<&'a [u8]>,
+    record: &'a ConsumedRecord,
+) -> impl Iterator<Item = [Option<&'a [u8]>; 3]> {
+    let (correlation, source) = (record.envelope().correlation, record.header(names::SOURCE));
+    let all =
+        [[id, correlation, source], [id, correlation, None], [id, None, source], [id, None, None]];
+    all.into_iter().filter(move |_| id.is_some())
 }
 
 /// Returns an event's table cells in column order.

@@ -175,6 +175,8 @@ fn avro_is_read_by_the_registry_and_its_outage_fails_only_what_needs_a_new_schem
         local.run(&words("append avro -k o -i whole --delivery-timeout 3s"), b"\0\0\0\0\x08x");
     assert!(String::from_utf8(refused.stderr).unwrap().contains(&outage));
     assert_eq!(refused.status.code(), Some(1));
+    let (_, notes) = run(&local, "consume early -g g --where data.amount>1 --idle-exit 5s", "");
+    assert!(notes.contains("not read to the end: early/0"), "{notes}");
     tokio::runtime::Runtime::new().unwrap().block_on(assert_reads_fail(&local, &outage));
 }
 
@@ -249,4 +251,50 @@ fn an_expected_version_takes_its_key_from_the_records() {
     assert!(several.contains("--key-path or -K gives several"), "{several}");
     assert!(run(&local, append, r#"{"k":"a"} {"k":"a"}"#).0.ends_with("\"version\":2}\n"));
     assert!(local.fail(&words(append), r#"{"k":"a"}"#).contains("version 2"));
+}
+
+#[test]
+fn input_and_settings_that_would_hide_events_are_named() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    run(&local, &format!("topic create t -p 2 --set events=indexed {PATHS}"), "");
+    for (command, input, wanted) in [
+        ("append t -k a -i csv", "zip\n12345\n01234\n", "line 3: the column \"zip\" has both"),
+        ("read t --where data.zip=='12345'", "", "with another type: 1"),
+        ("read t --where time<timestamp(0)", "", "no time at event.time.path=.at"),
+        ("read t --decode", "", "could not be decoded: 2"),
+        ("topic set t keys=indexed", "", "set partitioner=crc32"),
+        ("append t", "{\n}\n", "each line becomes a record"),
+    ] {
+        let (_, notes) = run(&local, command, input);
+        assert!(notes.contains(wanted), "{command}: {notes}");
+    }
+    assert!(run(&local, "append t -i array -o json", "{\n}\n").0.starts_with(r#"{"records":1,"#));
+    assert!(local.fail(&words("get 1 -t t"), "").contains("t takes ids from .id"));
+    assert_eq!(run(&local, "consume t -g g --quiet --idle-exit 5s", "").1, "");
+}
+
+#[test]
+fn of_two_events_with_the_id_of_a_cause_a_trace_takes_that_of_the_same_source() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    run(&local, "topic create t --set events=indexed", "");
+    for source in ["a", "b"] {
+        run(&local, &format!("append t -H ce_source={source} -H ce_id=1"), "{}");
+    }
+    run(&local, "append t -H ce_source=b -H ce_id=2 -H ce_causationid=1", "{}");
+    let (diagram, _) = run(&local, "trace 2 --mermaid", "");
+    assert!(diagram.contains("e1 --> e2"), "{diagram}");
+}
+
+#[test]
+fn a_copy_can_leave_out_the_conditions_of_its_records() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    run(&local, "topic create t --set keys=indexed", "");
+    run(&local, "append t -k a -H Quipu-Expected-Version=0 -H other=1", "placed");
+    let (copy, _) = run(&local, "read t -o json", "");
+    assert!(local.fail(&words("append t -i json"), &copy).contains("KEY_VERSION_CONFLICT"));
+    run(&local, "append t -i json --drop-header quipu-expected-version", &copy);
+    assert!(run(&local, "read t --from 1 -o json", "").0.contains(r#""headers":[["other","1"]]"#));
 }

@@ -2,6 +2,7 @@
 //! event without the interpreter's allocations, or for a whole batch from its header.
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
+use std::mem::discriminant;
 
 use cel::Value;
 use cel::common::ast::operators;
@@ -49,6 +50,17 @@ impl Comparison {
             _ => return None,
         };
         Some(self.holds_if.contains(&order))
+    }
+
+    /// Whether a value is `null` or has another type than the constant, so that `==` can't hold.
+    pub(crate) fn is_of_other_type(&self, found: &Found<'_>) -> bool {
+        use Value::{Float, Int, Null, UInt};
+        match (found, &self.constant) {
+            (Found::Bytes(_), _)
+            | (_, Null)
+            | (Found::Value(Int(_) | UInt(_) | Float(_)), Int(_) | UInt(_) | Float(_)) => false,
+            (Found::Value(value), constant) => discriminant(value) != discriminant(constant),
+        }
     }
 
     /// Returns the result for all records of a batch, or `None` if the header does not determine

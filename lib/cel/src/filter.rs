@@ -4,7 +4,7 @@
 //! matches only if the whole filter is true. CEL's `&&` and `||` are commutative, so conditions on
 //! `data` are evaluated last: if the headers decide, no JSON is parsed.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::fmt;
 
 use cel::common::ast::{Expr, operators};
@@ -77,6 +77,14 @@ struct Condition {
     comparison: Option<Comparison>,
 }
 
+/// Why an event may have failed to match, other than by its values.
+#[derive(Default)]
+struct Obstacles {
+    /// A function has failed, as `timestamp` does on other text.
+    failure: OnceCell<String>,
+    has_other_type: Cell<bool>,
+}
+
 impl Verdict {
     #[must_use]
     pub fn is_wanted(&self) -> bool {
@@ -117,9 +125,9 @@ impl Filter {
     /// deeply.
     pub fn evaluate(&self, event: &Event<'_>) -> Result<Verdict, TooCostlyError> {
         let steps_max = STEPS_MAX.min(STEPS_MIN + STEPS_PER_BYTE * event.record.size_bytes());
-        let failure = OnceCell::new();
+        let obstacles = Obstacles::default();
         let decide =
-            || self.logic.decide(&|condition| condition.decide(&self.program, event, &failure));
+            || self.logic.decide(&|condition| condition.decide(&self.program, event, &obstacles));
         let stopped =
             |is_too_deep| TooCostlyError { offset: event.record.offset, steps_max, is_too_deep };
         let (truth, steps) = within(steps_max, decide).ok_or(stopped(false))?;
@@ -129,8 +137,11 @@ impl Filter {
         let outcome = match (truth, event.error()) {
             (Some(true), _) => Outcome::True,
             (_, Some(error)) => Outcome::Unreadable(error.to_string()),
+            (Some(false), None) if obstacles.has_other_type.get() => Outcome::Undecided,
             (Some(false), None) => Outcome::False,
-            (None, None) => failure.into_inner().map_or(Outcome::Undecided, Outcome::Unreadable),
+            (None, None) => {
+                obstacles.failure.into_inner().map_or(Outcome::Undecided, Outcome::Unreadable)
+            }
         };
         Ok(Verdict { outcome, steps: steps + self.program.steps })
     }
@@ -223,23 +234,19 @@ impl Condition {
         Ok(Condition { part: part.clone(), comparison })
     }
 
-    /// Sets `failure` if a function fails, as `timestamp` does on other text.
     #[inline]
-    fn decide(
-        &self,
-        program: &Program,
-        event: &Event<'_>,
-        failure: &OnceCell<String>,
-    ) -> Option<bool> {
-        if let Some(comparison) = &self.comparison
-            && let Some(truth) = comparison.of_found(&comparison.input.read(event, &Json::Null)?)
-        {
-            return Some(truth);
+    fn decide(&self, program: &Program, event: &Event<'_>, obstacles: &Obstacles) -> Option<bool> {
+        if let Some(comparison) = &self.comparison {
+            let found = comparison.input.read(event, &Json::Null)?;
+            if let Some(truth) = comparison.of_found(&found) {
+                return Some(truth);
+            }
+            obstacles.has_other_type.update(|before| before || comparison.is_of_other_type(&found));
         }
         match program.run(&self.part, event, &Json::Null) {
             Ok(Value::Bool(truth)) => Some(truth),
             Err(ExecutionError::FunctionError { function, message }) => {
-                failure.get_or_init(|| format!("`{function}` fails: {message:.200}"));
+                obstacles.failure.get_or_init(|| format!("`{function}` fails: {message:.200}"));
                 None
             }
             _ => None,

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use cel::Value;
 use chrono::DateTime;
 use quipu_batch::RecordView;
-use quipu_event::{Attribute, Event};
+use quipu_event::{Attribute, Event, EventError};
 use serde_json::Value as Json;
 
 use crate::guard::{spend, steps_for};
@@ -97,23 +97,26 @@ impl Input {
     #[inline]
     pub(crate) fn read<'a>(&self, event: &'a Event<'_>, state: &Json) -> Option<Found<'a>> {
         let record = &event.record;
-        let headers = || spend(steps_for(record.headers.size_bytes())).map(|()| &record.headers);
         let value = match self {
             Input::Attribute(attribute) => {
                 let found = event.attribute(*attribute);
                 let searched = event.searched_bytes(*attribute);
                 spend(steps_for(record.headers.size_bytes() + searched.unwrap_or(0)))?;
                 // An attribute in data that can't be read is unknown, and so not equal to `null`.
-                let is_unknown = found.is_none() && searched.is_some() && event.error().is_some();
+                let is_unknown =
+                    found.is_none() && searched.is_some() && has_unreadable_data(event);
                 return (!is_unknown).then(|| found.into());
             }
-            Input::Header(name) => return Some(Found::Bytes(headers()?.get(name)?.into())),
+            Input::Header(name) => {
+                spend(steps_for(record.headers.size_bytes()))?;
+                return event.header(name).map(Found::Bytes);
+            }
             Input::Key => return Some(record.key.map(Cow::from).into()),
             Input::Headers => all_headers(record)?,
             Input::Time => {
                 let searched = event.searched_bytes(Attribute::Time).unwrap_or(0);
                 spend(steps_for(record.headers.size_bytes() + searched))?;
-                timestamp(event.time_ms())?
+                timestamp(event.valid_time_ms()?)?
             }
             Input::Timestamp => timestamp(record.timestamp_ms)?,
             Input::Partition => Value::Int(event.partition.into()),
@@ -146,6 +149,10 @@ impl Found<'_> {
             Found::Value(value) => value,
         }
     }
+}
+
+fn has_unreadable_data(event: &Event<'_>) -> bool {
+    !matches!(event.error(), None | Some(EventError::InvalidTime(_) | EventError::NoTime(_)))
 }
 
 fn all_headers(record: &RecordView<'_>) -> Option<Value> {

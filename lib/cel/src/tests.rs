@@ -233,7 +233,18 @@ fn a_filter_tells_why_it_leaves_an_event_out() {
     let not_json = Outcome::Unreadable("its data is not JSON".to_owned());
     assert_eq!(outcome("data.amount > 500", DATA), Outcome::False);
     assert_eq!(outcome("data.amout > 1", DATA), Outcome::Undecided);
-    assert_eq!(outcome("data.to > 1", DATA), Outcome::Undecided);
+    for text in ["data.to > 1", "data.amount == '120'", "subject == 'a'"] {
+        assert_eq!(outcome(text, DATA), Outcome::Undecided, "{text}");
+    }
+    for text in ["data.amount == null", "data.amount == 7u", "subject != null"] {
+        assert_eq!(outcome(text, DATA), Outcome::False, "{text}");
+    }
+    let structured =
+        r#"{"specversion":"1.0","id":"1","source":"s","type":"t","time":"noon","a":"b"}"#;
+    assert_eq!(outcome("headers['ce_a'] == 'b'", structured), Outcome::True);
+    for text in ["time > timestamp(0)", "time <= timestamp(0)"] {
+        assert!(matches!(outcome(text, structured), Outcome::Unreadable(_)), "{text}");
+    }
     assert_eq!(outcome("data.amount > 1", "paid"), not_json);
     assert_eq!(outcome("has(data.amount)", "paid"), not_json);
     assert_eq!(outcome("data.amount > 1 && type == 'other'", "paid"), Outcome::False);

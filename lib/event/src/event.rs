@@ -53,6 +53,9 @@ pub enum EventError {
     /// The event has this text as its time.
     #[error("its time {0:?} is neither RFC 3339 nor a number since 1970")]
     InvalidTime(String),
+    /// The data has no time at this path of its topic, which may be misspelt.
+    #[error("it has no time at event.time.path={0}")]
+    NoTime(String),
 }
 
 /// An event's id and its links to other events; see [`Links::envelope`].
@@ -122,12 +125,31 @@ impl<'a> Event<'a> {
     /// Returns the event's time in milliseconds since 1970: its attribute `time` if it has a valid
     /// one, and otherwise the record's timestamp.
     pub fn time_ms(&self) -> i64 {
-        let Some(time) = self.attribute(Attribute::Time) else { return self.record.timestamp_ms };
+        self.valid_time_ms().unwrap_or(self.record.timestamp_ms)
+    }
+
+    /// Like [`Event::time_ms`], but `None` if the attribute is invalid.
+    pub fn valid_time_ms(&self) -> Option<i64> {
+        let Some(time) = self.attribute(Attribute::Time) else {
+            if let Some(path) = self.mapping.path(Attribute::Time)
+                && self.data().is_some()
+            {
+                self.note(EventError::NoTime(path.to_string()));
+            }
+            return Some(self.record.timestamp_ms);
+        };
         let text = String::from_utf8_lossy(&time);
-        time_ms(&text).unwrap_or_else(|| {
+        time_ms(&text).or_else(|| {
             self.note(EventError::InvalidTime(text.chars().take(QUOTED_CHARS_MAX).collect()));
-            self.record.timestamp_ms
+            None
         })
+    }
+
+    /// Returns a header. In structured mode, `ce_NAME` is also the attribute `NAME`.
+    #[inline]
+    pub fn header(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+        let member = || self.member(name.strip_prefix("ce_")?);
+        self.record.headers.get(name).map(Cow::Borrowed).or_else(member)
     }
 
     /// Returns the data, without an envelope or a registry's prefix. Avro and Protobuf become JSON.
@@ -237,7 +259,9 @@ impl<'a> Event<'a> {
     }
 
     fn search<'s>(&'s self, lookup: impl FnOnce(&'s str) -> Lookup<'s>) -> Option<&'s str> {
-        let found = json::text_of(self.data()?).and_then(lookup);
+        // Some SDKs write an event without data as an empty value.
+        let is_absent = |data: &[u8]| data.is_empty() && self.header(SPEC_VERSION).is_some();
+        let found = json::text_of(self.data().filter(|data| !is_absent(data))?).and_then(lookup);
         found.map_err(|NotJsonError| self.note(EventError::NotJson)).ok()?
     }
 

@@ -118,13 +118,20 @@ fn a_part_that_cannot_be_read_is_absent_and_has_an_error() {
             event.error().cloned()
         })
     };
-    assert_eq!(error_of(&[], "[1]"), None);
+    assert_eq!(error_of(&[], "[1]"), Some(EventError::NoTime(".meta.at".to_owned())));
     for value in ["", "paid", "5 apples", r#"{"amount":5"#, r#"{"amount":5} x"#] {
         assert_eq!(error_of(&[], value), Some(EventError::NotJson), "{value}");
     }
     let noon = [("ce_time", "noon")];
     assert_eq!(error_of(&noon, "{}"), Some(EventError::InvalidTime("noon".to_owned())));
     assert_eq!(error_of(&noon, "\0\0\0\0\x08{avro"), Some(EventError::SchemaNotLoaded(8)));
+}
+
+#[test]
+fn an_empty_value_of_a_cloudevent_is_no_data() {
+    with_event(&[("ce_specversion", "1.0")], "", |event| {
+        assert_eq!((event.json_at(&[]), event.error()), (None, None));
+    });
 }
 
 #[test]

@@ -12,7 +12,12 @@ use chrono::{DateTime, NaiveDate};
 /// Smaller numbers, such as `20240301`, are refused.
 #[must_use]
 pub fn time_ms(text: &str) -> Option<i64> {
-    rfc3339_ms(text).or_else(|| number_ms(text))
+    // Jackson and `strftime` write an offset without its colon: `+0100`.
+    let with_colon = || {
+        let (start, minutes) = text.split_at_checked(text.len().checked_sub(2)?)?;
+        rfc3339_ms(&format!("{start}:{minutes}"))
+    };
+    rfc3339_ms(text).or_else(|| number_ms(text)).or_else(with_colon)
 }
 
 /// Returns milliseconds since 1970, or `None` if `text` is not RFC 3339.
@@ -117,6 +122,12 @@ mod tests {
         for text in ["0", "20240301", "-1621742759", "1621742759.", "1.6e9", &"9".repeat(20)] {
             assert_eq!(time_ms(text), None, "{text}");
         }
+    }
+
+    #[test]
+    fn the_offset_of_an_events_time_needs_no_colon() {
+        assert_eq!(time_ms("1970-01-01T01:30:00.007+0130"), Some(7));
+        assert_eq!(time_ms("1970-01-01T01:30:00"), None);
     }
 
     #[test]

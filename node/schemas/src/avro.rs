@@ -15,6 +15,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use chrono::{DateTime, NaiveDate};
 use num_bigint::BigInt;
 use serde::ser::{Error as _, Serialize, Serializer};
+use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
 use crate::schema::{Source, json_of};
@@ -45,9 +46,11 @@ impl AvroSchema {
         // Both limits are global, and only the first call sets them.
         apache_avro::util::max_allocation_bytes(limits::DECODED_VALUE_BYTES_MAX);
         apache_avro::util::max_decode_recursion_depth(DEPTH_MAX);
-        let texts = source.references.iter().map(|(_, text)| text);
+        let texts = source.references.iter().map(|(_, text)| with_uuids_as_text(text));
+        let texts = texts.collect::<Result<Vec<_>, _>>()?;
         let (root, mut unordered) =
-            Schema::parse_str_with_list(&source.text, texts).map_err(|error| error.to_string())?;
+            Schema::parse_str_with_list(&with_uuids_as_text(&source.text)?, texts)
+                .map_err(|error| error.to_string())?;
         let mut references: Vec<Schema> = Vec::new();
         while let Some(at) = unordered.iter().position(|next| resolve(&references, next).is_ok()) {
             references.push(unordered.remove(at));
@@ -71,6 +74,23 @@ impl AvroSchema {
         }
         json_of(&Typed { value: &value, schema: &self.root, names: &names })
     }
+}
+
+/// Removes the logical type `uuid` from strings. The decoder would change an id to lower case, and
+/// refuse any other text, which writers don't check.
+fn with_uuids_as_text(schema: &str) -> Result<String, String> {
+    let mut schema: Json = serde_json::from_str(schema).map_err(|error| error.to_string())?;
+    let mut open = vec![&mut schema];
+    while let Some(part) = open.pop() {
+        let is_uuid = part["type"] == "string" && part["logicalType"] == "uuid";
+        match part {
+            Json::Object(members) if is_uuid => drop(members.remove("logicalType")),
+            Json::Object(members) => open.extend(members.values_mut()),
+            Json::Array(items) => open.extend(items),
+            _ => {}
+        }
+    }
+    Ok(schema.to_string())
 }
 
 fn resolve<'a>(references: &'a [Schema], last: &'a Schema) -> Result<ResolvedSchema<'a>, String> {
@@ -127,7 +147,7 @@ impl Serialize for Typed<'_> {
             (Value::Double(double), _) => double.serialize(json),
             (Value::String(text), _) => text.serialize(json),
             (other, _) => {
-                let plain = serde_json::Value::try_from(other.clone());
+                let plain = Json::try_from(other.clone());
                 plain.map_err(S::Error::custom)?.serialize(json)
             }
         }

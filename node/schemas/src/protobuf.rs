@@ -22,6 +22,17 @@ const OPTIONS: SerializeOptions = SerializeOptions::new()
     .stringify_64_bit_integers(false)
     .skip_default_fields(false);
 
+/// Messages of `google/type`, for which serializers register no reference. Their fields are
+/// numbered in this order.
+const COMMON_TYPES: [(&str, &[&str]); 6] = [
+    ("Date", &["int32 year", "int32 month", "int32 day"]),
+    ("Decimal", &["string value"]),
+    ("Fraction", &["int64 numerator", "int64 denominator"]),
+    ("LatLng", &["double latitude", "double longitude"]),
+    ("Money", &["string currency_code", "int64 units", "int32 nanos"]),
+    ("TimeOfDay", &["int32 hours", "int32 minutes", "int32 seconds", "int32 nanos"]),
+];
+
 pub(crate) struct ProtobufSchema(FileDescriptor);
 
 /// The texts of `.proto` files, by the names under which they are imported.
@@ -31,7 +42,8 @@ struct AsJson(DynamicMessage);
 
 impl ProtobufSchema {
     pub(crate) fn compile(source: &Source) -> Result<ProtobufSchema, String> {
-        let mut files = BTreeMap::from_iter(source.references.iter().cloned());
+        let mut files = BTreeMap::from(COMMON_TYPES.map(common_type_file));
+        files.extend(source.references.iter().cloned());
         files.insert(ROOT.to_owned(), source.text.clone());
         let mut resolver = ChainFileResolver::new();
         resolver.add(GoogleFileResolver::new());
@@ -69,6 +81,13 @@ impl FileResolver for Files {
         file.message_type.iter_mut().for_each(restore_maps);
         Ok(File::from_file_descriptor_proto(file))
     }
+}
+
+fn common_type_file((message, fields): (&str, &[&str])) -> (String, String) {
+    let fields = fields.iter().zip(1..).map(|(field, number)| format!("{field} = {number};"));
+    let fields = String::from_iter(fields);
+    let text = format!("syntax = 'proto3'; package google.type; message {message} {{{fields}}}");
+    (format!("google/type/{}.proto", message.to_lowercase()), text)
 }
 
 /// Karapace returns `map<K, V> tags` as the `repeated TagsEntry tags` that `protoc` makes of it,

@@ -133,6 +133,25 @@ async fn avro_becomes_plain_json() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_avro_uuid_stays_as_it_was_written() {
+    let (_, registry) = with_avro(&json!([{ "type": "string", "logicalType": "uuid" }]));
+    for (length, id) in [('\x48', "13B17C6A-4A4B-5C72-AF24-415FEA12EC96"), ('\0', "")] {
+        let payload = format!("\0{length}{id}");
+        assert_eq!(decode(&registry, payload.as_bytes()).await.unwrap(), format!("{id:?}"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_common_protobuf_type_needs_no_reference() {
+    let (fake, registry) = start(RegistryAccess::default());
+    let schema = r#"syntax = "proto3"; import "google/type/money.proto";
+        message Order { google.type.Money price = 1; }"#;
+    fake.answer("/schemas/ids/1", 200, json!({ "schema": schema, "schemaType": "PROTOBUF" }));
+    let order = decode(&registry, b"\0\x0a\x07\x0a\x03EUR\x10\x05").await.unwrap();
+    assert_eq!(order, r#"{"price":{"currency_code":"EUR","units":5,"nanos":0}}"#);
+}
+
+#[tokio::test(start_paused = true)]
 async fn avro_references_are_followed() {
     let (fake, registry) = start(RegistryAccess::default());
     let answer = |path, name, fields, references: Value| {

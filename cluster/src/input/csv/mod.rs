@@ -31,12 +31,36 @@ pub(crate) struct CsvRows<R> {
     limit_bytes: usize,
     /// `None` until the sample has been read.
     table: Option<(Layout, RowParser)>,
+    types: Vec<ColumnTypes>,
+}
+
+/// The types that a column's cells have had so far.
+#[derive(Debug, Clone, Copy, Default)]
+struct ColumnTypes {
+    has_number: bool,
+    has_text: bool,
+}
+
+impl ColumnTypes {
+    /// Adds a JSON value, and returns whether it is the one that makes the column mixed.
+    fn add(&mut self, value: &str) -> bool {
+        let was_mixed = self.has_number && self.has_text;
+        self.has_number |= value.ends_with(|last: char| last.is_ascii_digit());
+        self.has_text |= value.ends_with('"');
+        self.has_number && self.has_text && !was_mixed
+    }
 }
 
 impl<R: AsyncBufRead + Unpin> CsvRows<R> {
     /// Without a `separator`, it is detected.
     pub(crate) fn new(input: R, separator: Option<u8>, limit_bytes: usize) -> CsvRows<R> {
-        CsvRows { source: Source::new(input, InputKind::Text), separator, limit_bytes, table: None }
+        CsvRows {
+            source: Source::new(input, InputKind::Text),
+            separator,
+            limit_bytes,
+            table: None,
+            types: Vec::new(),
+        }
     }
 
     /// Returns the next row that is not empty, or `None` at the end. Must not be called again after
@@ -50,6 +74,7 @@ impl<R: AsyncBufRead + Unpin> CsvRows<R> {
             }
             self.source.unread(&sample);
             let parser = RowParser::new(layout.separator, self.limit_bytes);
+            self.types = vec![ColumnTypes::default(); layout.names.len()];
             self.table = Some((layout, parser));
         }
         let (layout, parser) = self.table.as_mut().expect("it was set above");
@@ -62,8 +87,8 @@ impl<R: AsyncBufRead + Unpin> CsvRows<R> {
             self.source.consume(count);
             match row {
                 Some(row) if row.number > layout.row_number && row.filled() > 0 => {
-                    let bytes =
-                        object_of(&row, layout).map_err(|why| InputError::new(row.line, why));
+                    let bytes = object_of(&row, layout, &mut self.types)
+                        .map_err(|why| InputError::new(row.line, why));
                     return Ok(Some(Item { line: row.line, bytes: bytes? }));
                 }
                 None if is_end => return Ok(None),
@@ -93,14 +118,22 @@ impl<R: AsyncBufRead + Unpin> CsvRows<R> {
     }
 }
 
-fn object_of(row: &Row, layout: &Layout) -> Result<Bytes, String> {
+fn object_of(row: &Row, layout: &Layout, types: &mut [ColumnTypes]) -> Result<Bytes, String> {
     let mut json = String::from("{");
     for column in 0..row.cells.len().max(layout.names.len()) {
         let cell = row.text(column)?;
-        match layout.names.get(column) {
-            Some(name) => {
+        match layout.names.get(column).zip(types.get_mut(column)) {
+            Some((name, types)) => {
                 let comma = if json.len() > 1 { "," } else { "" };
-                json.extend([comma, name, ":", &value_of(cell, layout.separator)]);
+                let value = value_of(cell, layout.separator);
+                if types.add(&value) {
+                    note(&format!(
+                        "line {}: the column {name} has both numbers and text; a filter compares \
+                         only one kind at a time",
+                        row.line
+                    ));
+                }
+                json.extend([comma, name, ":", &value]);
             }
             None if cell.trim().is_empty() => {}
             None => {
