@@ -11,6 +11,8 @@
 //! The binary `quipud` runs as a [`local_nodes::process::NodeProcess`].
 
 pub(crate) mod direct;
+#[cfg(target_env = "gnu")]
+mod exit;
 pub(crate) mod grpc;
 pub(crate) mod kafka;
 pub(crate) mod network;
@@ -63,7 +65,7 @@ impl TestNode {
         self.address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port")
     }
 
-    /// Stops the node gracefully. RocksDB must not be in use when the process exits.
+    /// Stops the node gracefully.
     pub(crate) async fn stop(self) {
         self.node.stop().await;
     }
@@ -114,9 +116,11 @@ pub(crate) async fn try_start(config: NodeConfig, env: Env) -> Result<TestNode, 
     let endpoint = Endpoint::from_shared(format!("http://{}", config.listen)).expect("a URL");
     let metrics = Metrics::new();
     let readiness = watch::Sender::new(Readiness::NotReady("starting".into()));
-    let node = Box::pin(Node::start(config, env, metrics.clone(), readiness)).await?;
+    let node = Box::pin(Node::start(config, env, metrics.clone(), readiness)).await;
+    #[cfg(target_env = "gnu")]
+    exit::skip_static_destructors();
     let channel = endpoint.connect_lazy();
-    Ok(TestNode { node, metrics, address, kafka_address, channel, directory: None })
+    Ok(TestNode { node: node?, metrics, address, kafka_address, channel, directory: None })
 }
 
 /// Starts a node, retrying while its store or port is in use: a node that was stopped in this
