@@ -18,7 +18,7 @@ readonly SUITES=(
   "plans            280  ^(node/(raft|replica)|jepsen-style-tests)/"
   "zoo              420  ^jepsen-style-tests/src/|zoo.rs$"
   "kafka-clients    540  ^(node/kafka|scripts/clients|examples)/"
-  "package          820  ^(scripts/package/|Cargo.toml$|Makefile$)"
+  "package         full  -"
   "upgrade-0.1     full  -"
   "upgrade-0.2     full  -"
   "upgrade-5619c34 full  -"
