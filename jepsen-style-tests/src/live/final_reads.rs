@@ -41,8 +41,8 @@ pub(super) async fn read_final_logs_of(
     recorder: &Recorder,
 ) -> Vec<Violation> {
     let mut violations = Vec::new();
-    for partition in 0..partitions {
-        for node in nodes.iter().copied() {
+    for node in nodes.iter().copied() {
+        for partition in 0..partitions {
             let op = recorder.invoke(PROCESS, Call::Survey { partition, node });
             match read_final_log(client, node, (topic, partition)).await {
                 Ok(log) => recorder.ok(PROCESS, op, log),
@@ -52,6 +52,9 @@ pub(super) async fn read_final_logs_of(
                     let failure = read_failure(&error);
                     recorder.failed(PROCESS, op, error.outcome(), failure);
                     violations.push(Violation::NotServing { what });
+                    // Waiting for a stopped node in each partition would exceed the run's time
+                    // limit, and leave it without a verdict.
+                    break;
                 }
             }
         }
