@@ -3,7 +3,7 @@
 use prost::Message as _;
 use prost_build::{Service, ServiceGenerator};
 
-/// Generates tonic's clients and servers. The methods of `Admin`, `Data` and `Keys` answer
+/// Generates tonic's clients and servers. The methods of `Admin` and of the newer services answer
 /// UNIMPLEMENTED by default, so that a user's mock or proxy still compiles when a release adds a
 /// call.
 ///
@@ -14,7 +14,10 @@ impl ServiceGenerator for Services {
     fn generate(&mut self, service: Service, code: &mut String) {
         tonic_prost_build::configure()
             .codec_path("crate::codec::Codec")
-            .generate_default_stubs(matches!(service.name.as_str(), "Admin" | "Data" | "Keys"))
+            .generate_default_stubs(matches!(
+                service.name.as_str(),
+                "Admin" | "Data" | "Keys" | "Queries"
+            ))
             .service_generator()
             .generate(service, code);
     }
@@ -27,6 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "quipu/v1/events.proto",
         "quipu/v1/data.proto",
         "quipu/v1/keys.proto",
+        "quipu/v1/queries.proto",
         "quipu/v1/groups.proto",
         "quipu/v1/admin.proto",
         "quipu/v1/access.proto",

@@ -69,6 +69,30 @@ impl Client {
         options: AppendOptions,
     ) -> Result<Appended, AppendError> {
         let record_count = u32::try_from(records.len()).unwrap_or(u32::MAX);
+        let response = self.append_raw(topic, partition, records, options).await?;
+        Ok(Appended {
+            topic: topic.to_owned(),
+            partition,
+            base_offset: response.base_offset,
+            record_count,
+            duplicate: response.duplicate,
+            leader_epoch: response.leader_epoch,
+            entry_time_ms: response.entry_time_ms,
+        })
+    }
+
+    /// Like [`Client::append`], but returns the node's response, which has each record's offset if
+    /// a topic with `ids=unique` already had some of them.
+    ///
+    /// # Errors
+    /// As [`Client::append`].
+    pub async fn append_raw(
+        &self,
+        topic: &str,
+        partition: u32,
+        records: Vec<AppendRecord>,
+        options: AppendOptions,
+    ) -> Result<v1::AppendResponse, AppendError> {
         let batch = self.build(records, &options)?;
         let request = v1::AppendRequest {
             topic: topic.to_owned(),
@@ -80,23 +104,13 @@ impl Client {
         };
         let target = Target::Leader(topic.to_owned(), partition);
         let policy = self.shared.call_policy(options.identity.is_some());
-        let response = self
-            .shared
+        self.shared
             .call(&target, policy, |connection| {
                 let request = request.clone();
                 async move { log_client(connection.channel).append(request).await }
             })
             .await
-            .map_err(|error| conflict_or(error, options.expect_end_offset))?;
-        Ok(Appended {
-            topic: topic.to_owned(),
-            partition,
-            base_offset: response.base_offset,
-            record_count,
-            duplicate: response.duplicate,
-            leader_epoch: response.leader_epoch,
-            entry_time_ms: response.entry_time_ms,
-        })
+            .map_err(|error| conflict_or(error, options.expect_end_offset))
     }
 
     /// Allocates a new, unique producer id and its epoch, for [`AppendOptions::identity`]. A

@@ -49,11 +49,11 @@ pub(crate) struct Shared {
     /// Bytes that a producer may buffer under its quota, as last reported by a node; 0: no quota.
     window_bytes: AtomicU64,
     pub(crate) left_out: LeftOutListener,
-    routing: Mutex<Routing>,
+    routing: Arc<Mutex<Routing>>,
     rng: Mutex<fastrand::Rng>,
     /// Held during a topic metadata refresh, so that all calls that lost the same leader share one
     /// request.
-    pub(crate) refreshing: tokio::sync::Mutex<()>,
+    pub(crate) refreshing: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Client {
@@ -87,9 +87,9 @@ impl Client {
             connections: Connections::new(&config, &options)?,
             window_bytes: AtomicU64::new(0),
             left_out: LeftOutListener::default(),
-            routing: Mutex::new(Routing::new(config.nodes.clone(), turn)),
+            routing: Arc::new(Mutex::new(Routing::new(config.nodes.clone(), turn))),
             rng: Mutex::new(rng),
-            refreshing: tokio::sync::Mutex::new(()),
+            refreshing: Arc::default(),
             config,
         };
         let nodes = shared.routing().nodes_round_robin(Instant::now());
@@ -103,6 +103,27 @@ impl Client {
             tokio::spawn(refresh_periodically(Arc::downgrade(&shared), connection_closed))
                 .abort_handle();
         Ok(Client { shared, _refresher: Arc::new(Refresher(refresher)) })
+    }
+
+    /// Returns a client with the password or token and the client id of `login`, for a server that
+    /// acts for many users. It shares this client's connections and cached metadata, so it is cheap
+    /// to create. Keep this client: it refreshes the list of nodes for both.
+    ///
+    /// # Errors
+    /// [`ConnectError::InvalidConfig`] without TLS, or if `login` has a certificate.
+    pub fn with_login(&self, login: &ConnectOptions) -> Result<Client, ConnectError> {
+        let own = &self.shared;
+        let shared = Shared {
+            config: own.config.clone(),
+            clock: own.clock.clone(),
+            connections: own.connections.with_login(login)?,
+            window_bytes: AtomicU64::new(0),
+            left_out: LeftOutListener::default(),
+            routing: Arc::clone(&own.routing),
+            rng: Mutex::new(own.fork_rng()),
+            refreshing: Arc::clone(&own.refreshing),
+        };
+        Ok(Client { shared: Arc::new(shared), ..self.clone() })
     }
 
     /// Creates a producer, which batches records, keeps their order and writes each once.

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, OnceCell};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::Endpoint;
+use tonic::transport::{Channel as Transport, Endpoint};
 
 use crate::breaker::{CircuitBreaker, Circuits};
 use crate::config::{ClientConfig, Connector, uri_of};
@@ -29,10 +29,10 @@ use crate::socket::{OneShotConnector, SocketState};
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 
 /// A gRPC channel that adds the credentials to each call.
-pub(crate) type Channel = InterceptedService<tonic::transport::Channel, CallMetadata>;
+pub(crate) type Channel = InterceptedService<Transport, CallMetadata>;
 
-/// The connections of one client.
-#[derive(Debug)]
+/// The connections of one client. Clones share the pool.
+#[derive(Debug, Clone)]
 pub(crate) struct Connections {
     connect_timeout: Duration,
     keep_alive: Duration,
@@ -40,9 +40,11 @@ pub(crate) struct Connections {
     /// The connections are not encrypted.
     pub(crate) is_plain: bool,
     call_metadata: CallMetadata,
+    /// A connection's read stream has the login of the pool's first client, so no other uses it.
+    has_read_streams: bool,
     breaker: CircuitBreaker,
-    circuits: Mutex<Circuits>,
-    open: Mutex<Open>,
+    circuits: Arc<Mutex<Circuits>>,
+    open: Arc<Mutex<Open>>,
     /// Notified when a connection closes.
     pub(crate) connection_closed: Arc<Notify>,
 }
@@ -62,7 +64,7 @@ struct Slot {
     begun_at: Instant,
     number: u64,
     /// Shared, so that concurrent calls wait for the same connection attempt and its result.
-    connecting: Shared<BoxFuture<'static, Result<Channel, CallError>>>,
+    connecting: Shared<BoxFuture<'static, Result<Transport, CallError>>>,
     ended: Arc<SocketState>,
     reads: Arc<ReadStream>,
     node: Arc<OnceCell<u64>>,
@@ -83,7 +85,7 @@ impl Slot {
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
-    pub(crate) reads: Arc<ReadStream>,
+    pub(crate) reads: Option<Arc<ReadStream>>,
     /// The node's id, set once the node is known to belong to this cluster.
     pub(crate) node: Arc<OnceCell<u64>>,
     /// The connection goes to an alias instead of the requested address.
@@ -118,10 +120,17 @@ impl Connections {
             is_plain: options.is_plain(config),
             call_metadata: options.call_metadata()?,
             breaker: options.breaker,
-            circuits: Mutex::default(),
-            open: Mutex::default(),
+            has_read_streams: true,
+            circuits: Arc::default(),
+            open: Arc::default(),
             connection_closed: Arc::default(),
         })
+    }
+
+    pub(crate) fn with_login(&self, options: &ConnectOptions) -> Result<Connections, ConnectError> {
+        options.check_encrypted(self.is_plain)?;
+        let call_metadata = options.call_metadata()?;
+        Ok(Connections { call_metadata, has_read_streams: false, ..self.clone() })
     }
 
     pub(crate) fn circuits(&self) -> MutexGuard<'_, Circuits> {
@@ -144,6 +153,8 @@ impl Connections {
         match slot.connecting.await {
             Ok(channel) => {
                 let Slot { number, reads, node, ended, .. } = slot;
+                let channel = InterceptedService::new(channel, self.call_metadata.clone());
+                let reads = self.has_read_streams.then_some(reads);
                 Ok(Connection { channel, reads, node, is_alias, socket: ended, number })
             }
             Err(error) => {
@@ -183,13 +194,7 @@ impl Connections {
         }
         let ended = Arc::new(SocketState::new(Arc::clone(&self.connection_closed)));
         let once = OneShotConnector::new(self.connector.clone(), Arc::clone(&ended));
-        let connecting = connect(
-            address.to_owned(),
-            once,
-            self.call_metadata.clone(),
-            self.connect_timeout,
-            self.keep_alive,
-        );
+        let connecting = connect(address.to_owned(), once, self.connect_timeout, self.keep_alive);
         open.slots += 1;
         let slot = Slot {
             begun_at: Instant::now(),
@@ -214,10 +219,9 @@ impl Connections {
 async fn connect(
     address: String,
     mut once: OneShotConnector,
-    call_metadata: CallMetadata,
     connect_timeout: Duration,
     keep_alive: Duration,
-) -> Result<Channel, CallError> {
+) -> Result<Transport, CallError> {
     let uri =
         uri_of(&address).map_err(|error| CallError::unreachable(&address, &error.to_string()))?;
     let endpoint = Endpoint::from(uri)
@@ -230,7 +234,7 @@ async fn connect(
     let connecting = endpoint.connect_with_connector(open);
     // The endpoint's own limit does not cover the handshake after the socket is open.
     match tokio::time::timeout(connect_timeout, connecting).await {
-        Ok(Ok(channel)) => Ok(InterceptedService::new(channel, call_metadata)),
+        Ok(Ok(channel)) => Ok(channel),
         Ok(Err(error)) => Err(CallError::unreachable(&address, &innermost(&error))),
         Err(_) => {
             let reason = format!("no connection within {connect_timeout:?}");
@@ -289,7 +293,7 @@ mod tests {
         let call_metadata = ConnectOptions::default().call_metadata().unwrap();
         let connection = Connection {
             channel: InterceptedService::new(channel, call_metadata),
-            reads: Arc::default(),
+            reads: None,
             node: Arc::default(),
             is_alias: false,
             socket: Arc::clone(&socket),

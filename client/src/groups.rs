@@ -3,12 +3,14 @@
 //! Each consumer group is stored in one coordinator Raft group. Calls go to its leader, which the
 //! client finds by calling any node and following the redirect.
 
+use std::time::Duration;
+
 use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1;
 use quipu_proto::v1::groups_client::GroupsClient;
 use tonic::{Response, Status};
 
-use crate::calls::Target;
+use crate::calls::{CallPolicy, Target};
 use crate::client::Client;
 use crate::connections::Channel;
 use crate::error::{CallError, ErrorCode, GroupError, Outcome};
@@ -228,7 +230,43 @@ impl Groups {
     /// # Errors
     /// `UNKNOWN_GROUP`.
     pub async fn describe(&self, group: &str) -> Result<GroupDescription, GroupError> {
-        let request = v1::DescribeGroupRequest { group: group.to_owned(), with_lag: true };
+        self.send_describe(group, true).await
+    }
+
+    /// Like [`Groups::describe`] without the lag, for which every partition is asked.
+    ///
+    /// # Errors
+    /// `UNKNOWN_GROUP`.
+    pub async fn describe_members(&self, group: &str) -> Result<GroupDescription, GroupError> {
+        self.send_describe(group, false).await
+    }
+
+    /// Sends one heartbeat, for programs that manage their own membership.
+    ///
+    /// # Errors
+    /// `UNKNOWN_MEMBER` or `GROUP_MEMBER_FENCED` if the member's session has ended.
+    pub async fn heartbeat(
+        &self,
+        request: v1::GroupHeartbeatRequest,
+    ) -> Result<v1::GroupHeartbeatResponse, CallError> {
+        let shared = &self.client.shared;
+        let may_wait = Duration::from_millis(request.max_wait_ms.into());
+        let policy = shared.call_policy(true);
+        let policy = CallPolicy { may_wait, deadline: policy.deadline + may_wait, ..policy };
+        shared
+            .call(&Target::Coordinator(request.group.clone()), policy, |connection| {
+                let request = request.clone();
+                async move { groups_client(connection.channel).group_heartbeat(request).await }
+            })
+            .await
+    }
+
+    async fn send_describe(
+        &self,
+        group: &str,
+        with_lag: bool,
+    ) -> Result<GroupDescription, GroupError> {
+        let request = v1::DescribeGroupRequest { group: group.to_owned(), with_lag };
         let response = self
             .call(group, true, |mut groups| {
                 let request = request.clone();

@@ -65,14 +65,18 @@ impl ConnectOptions {
         self.authority.is_none() && config.connector.is_none()
     }
 
+    /// Rejects a certificate, and credentials on a plain connection, where no TLS is set up.
+    pub(crate) fn check_encrypted(&self, is_plain: bool) -> Result<(), ConnectError> {
+        if self.own.is_some() || self.credentials.is_some() && is_plain {
+            return Err(ConnectError::InvalidConfig("a login needs TLS".to_owned()));
+        }
+        Ok(())
+    }
+
     pub(crate) fn connector(&self, config: &ClientConfig) -> Result<Connector, ConnectError> {
         let plain = config.connector.clone().unwrap_or_else(Connector::tcp);
         let Some(authority) = self.authority.clone() else {
-            return if self.own.is_some() || self.credentials.is_some() && self.is_plain(config) {
-                Err(ConnectError::InvalidConfig("a login needs TLS".to_owned()))
-            } else {
-                Ok(plain)
-            };
+            return self.check_encrypted(self.is_plain(config)).map(|()| plain);
         };
         let keyring = Keyring::open(TlsFiles { authority, own: self.own.clone() });
         let keyring =

@@ -42,7 +42,8 @@ struct StreamState {
 impl Connection {
     /// Performs one read. The caller must check that the response's variant matches the request's.
     pub(crate) async fn read(self, read: Read) -> Result<Response<ReadResult>, Status> {
-        let response = if waits(&read) { None } else { self.reads.send(&self.channel, &read) };
+        let reads = self.reads.as_ref().filter(|_| !waits(&read));
+        let response = reads.and_then(|reads| reads.send(&self.channel, &read));
         let read_result = match response {
             Some(response) => response.await.ok(),
             None => None,

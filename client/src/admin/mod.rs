@@ -132,6 +132,17 @@ impl Admin {
         Ok(response.into())
     }
 
+    /// Returns one node's counters of appends and reads.
+    ///
+    /// # Errors
+    /// `NOT_SUPPORTED` from a node of release 0.3 or earlier.
+    pub async fn traffic(&self) -> Result<v1::DescribeTrafficResponse, AdminError> {
+        self.call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
+            admin.describe_traffic(v1::DescribeTrafficRequest {}).await
+        })
+        .await
+    }
+
     /// Returns the finalized feature level, and the levels that each node supports.
     ///
     /// # Errors

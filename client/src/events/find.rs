@@ -69,6 +69,7 @@ pub struct Found {
 pub struct Events {
     pub(super) client: Client,
     pub(super) partitions: Vec<TopicPartition>,
+    pub(super) bytes_max: usize,
 }
 
 impl Client {
@@ -101,7 +102,11 @@ impl Client {
             let count = self.partition_count(topic.as_ref()).await?;
             partitions.extend((0..count).map(|number| TopicPartition::new(topic.as_ref(), number)));
         }
-        Ok(Events { client: self.clone(), partitions: partitions.into_iter().collect() })
+        Ok(Events {
+            client: self.clone(),
+            partitions: partitions.into_iter().collect(),
+            bytes_max: usize::MAX,
+        })
     }
 
     /// Returns one page of a partition's events that match any of `sought` (at most 1,000 terms).
@@ -158,18 +163,23 @@ impl Client {
         Ok(Found { records, next_offset, log_start_offset, high_watermark, raft_group })
     }
 
-    /// Reads pages up to the current end of the log, or until more than `count_max` events match.
+    /// Reads pages up to the current end of the log, or until the matches exceed a limit.
     pub(super) async fn find_all(
         &self,
         topic_partition: &TopicPartition,
         sought: &[Sought],
         options: FindOptions,
-        count_max: usize,
+        (count_max, bytes_max): (usize, usize),
     ) -> Result<Found, ReadError> {
         let mut options = FindOptions { max_wait: Duration::from_millis(500), ..options };
         let mut deadline = self.shared.deadline();
         let mut all = self.find(topic_partition, sought, &options).await?;
-        while all.next_offset < all.high_watermark && all.records.len() <= count_max {
+        let size = |found: &Found| found.records.iter().map(|one| one.view().size_bytes()).sum();
+        let mut bytes: usize = size(&all);
+        while all.next_offset < all.high_watermark
+            && bytes <= bytes_max
+            && all.records.len() <= count_max
+        {
             if Instant::now() >= deadline {
                 let message = format!(
                     "the event index of {}/{} has reached offset {} of {}; try again later",
@@ -186,6 +196,7 @@ impl Client {
             if !page.records.is_empty() {
                 deadline = self.shared.deadline();
             }
+            bytes += size(&page);
             all.records.extend(page.records);
             all.next_offset = page.next_offset;
         }
@@ -210,7 +221,11 @@ impl Events {
         let found = stream::iter(0..self.partitions.len()).map(|number| async move {
             let topic_partition = &self.partitions[number];
             let options = FindOptions::default();
-            Ok(self.client.find_all(topic_partition, sought, options, usize::MAX).await?.records)
+            Ok(self
+                .client
+                .find_all(topic_partition, sought, options, (usize::MAX, usize::MAX))
+                .await?
+                .records)
         });
         found.buffered(CONCURRENCY_MAX).try_concat().await
     }
@@ -225,7 +240,7 @@ impl Events {
         let found = stream::iter(0..self.partitions.len()).map(|number| async move {
             let topic_partition = &self.partitions[number];
             let options = FindOptions::default();
-            Ok(self.client.find_all(topic_partition, sought, options, 0).await?.records)
+            Ok(self.client.find_all(topic_partition, sought, options, (0, 0)).await?.records)
         });
         found.buffered(CONCURRENCY_MAX).try_concat().await
     }

@@ -31,6 +31,8 @@ pub struct Trace {
 struct TraceState {
     id: Bytes,
     count_max: usize,
+    bytes_left: usize,
+    follows_links: bool,
     is_cut: bool,
     /// In the order in which they were found.
     records: Vec<ConsumedRecord>,
@@ -54,7 +56,32 @@ impl Events {
     pub async fn trace(&self, id: impl Into<Bytes>, count_max: usize) -> Result<Trace, ReadError> {
         let id = id.into();
         let sought = [Sought::Id, Sought::Cause, Sought::Story].map(|kind| kind(id.clone())).into();
-        let state = TraceState { id, count_max, sought, ..TraceState::default() };
+        let state =
+            TraceState { id, count_max, sought, follows_links: true, ..TraceState::default() };
+        self.search(state).await
+    }
+
+    /// Like [`Events::get`], with the limits of a trace. No links are followed.
+    ///
+    /// # Errors
+    /// As [`Events::get`].
+    pub async fn get_up_to(
+        &self,
+        id: impl Into<Bytes>,
+        count_max: usize,
+    ) -> Result<Trace, ReadError> {
+        let sought = [Sought::Id(id.into())].into();
+        self.search(TraceState { count_max, sought, ..TraceState::default() }).await
+    }
+
+    /// Also truncates each [`Trace`] once its events have this many bytes. Default: no limit.
+    #[must_use]
+    pub fn with_bytes_max(self, bytes_max: usize) -> Events {
+        Events { bytes_max, ..self }
+    }
+
+    async fn search(&self, state: TraceState) -> Result<Trace, ReadError> {
+        let state = TraceState { bytes_left: self.bytes_max, ..state };
         let searched = vec![0; self.partitions.len()];
         let mut trace = Trace { events: self.clone(), state, searched };
         trace.read_on().await?;
@@ -76,7 +103,7 @@ impl Trace {
         &self.state.events
     }
 
-    /// Whether the trace was truncated at `count_max` events.
+    /// Whether the trace was truncated at its limit of events or bytes.
     #[must_use]
     pub fn is_cut(&self) -> bool {
         self.state.is_cut
@@ -109,10 +136,10 @@ impl Trace {
                 ..FindOptions::default()
             });
             let options = Vec::from_iter(options);
-            let count_max = state.count_max;
+            let limits = (state.count_max, events.bytes_max);
             let searches = stream::iter(options).enumerate().map(|(number, options)| async move {
                 let partition = &events.partitions[number];
-                let found = events.client.find_all(partition, sought, options, count_max).await?;
+                let found = events.client.find_all(partition, sought, options, limits).await?;
                 let records = found.records.iter().collect();
                 let reader = events.client.reader_of(Parts::Attributes, &partition.topic, records);
                 let reader = reader.await?;
@@ -135,6 +162,7 @@ impl Trace {
                     let event = record.in_binary_mode(&reader.event(&record));
                     state.take(number, record, event);
                 }
+                state.is_cut |= found.next_offset < found.high_watermark;
             }
         }
         Ok(reached)
@@ -153,9 +181,12 @@ impl TraceState {
 
     fn take(&mut self, partition: usize, record: ConsumedRecord, event: ConsumedRecord) {
         let is_new = !self.known.contains_key(&(partition, record.offset));
-        if is_new && self.records.len() >= self.count_max {
+        if is_new && (self.records.len() >= self.count_max || self.bytes_left == 0) {
             self.is_cut = true;
             return;
+        }
+        if is_new {
+            self.bytes_left = self.bytes_left.saturating_sub(record.view().size_bytes());
         }
         let envelope = event.envelope();
         let copy = Bytes::copy_from_slice;
@@ -166,7 +197,7 @@ impl TraceState {
         let cause = envelope.cause.map(copy).map(Sought::Id);
         let effects = envelope.id.filter(|_| leads_on).map(copy).map(Sought::Cause);
         for sought in stories().filter(|_| is_first).chain(cause).chain(effects) {
-            if self.sought.insert(sought.clone()) {
+            if self.follows_links && self.sought.insert(sought.clone()) {
                 self.new.push(sought);
             }
         }

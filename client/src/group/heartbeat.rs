@@ -7,14 +7,11 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quipu_proto::v1;
-use quipu_proto::v1::groups_client::GroupsClient;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use super::membership::{Membership, MembershipChange};
-use crate::calls::{CallPolicy, Target};
-use crate::client::{Client, Shared};
+use crate::client::Client;
 use crate::error::{CallError, Code};
 
 /// The state that the consumer shares with its heartbeat task.
@@ -27,17 +24,15 @@ pub(super) struct HeartbeatState {
     pub(super) report: Notify,
     /// The fatal error that stopped the heartbeats.
     ended: Mutex<Option<CallError>>,
-    target: Target,
 }
 
 impl HeartbeatState {
-    pub(super) fn new(group: &str, membership: Membership) -> HeartbeatState {
+    pub(super) fn new(membership: Membership) -> HeartbeatState {
         HeartbeatState {
             membership: Mutex::new(membership),
             changed: Notify::new(),
             report: Notify::new(),
             ended: Mutex::new(None),
-            target: Target::Coordinator(group.to_owned()),
         }
     }
 
@@ -53,12 +48,13 @@ impl HeartbeatState {
 
     /// Sends heartbeats until a fatal error occurs or the task is aborted.
     pub(super) async fn run(self: Arc<Self>, client: Client) {
+        let groups = client.groups();
         let mut rng = client.shared.fork_rng();
         loop {
             let request = self.membership().heartbeat();
             let response = tokio::select! {
                 biased;
-                response = self.send(&client.shared, request) => response,
+                response = groups.heartbeat(request) => response,
                 () = self.report.notified() => continue,
             };
             let pause = match response {
@@ -98,23 +94,6 @@ impl HeartbeatState {
                 () = sleep(pause) => {}
             }
         }
-    }
-
-    /// Sends one heartbeat to the leader of the coordinator, which is a Raft group.
-    pub(super) async fn send(
-        &self,
-        shared: &Shared,
-        request: v1::GroupHeartbeatRequest,
-    ) -> Result<v1::GroupHeartbeatResponse, CallError> {
-        let may_wait = Duration::from_millis(request.max_wait_ms.into());
-        let policy = shared.call_policy(true);
-        let policy = CallPolicy { may_wait, deadline: policy.deadline + may_wait, ..policy };
-        shared
-            .call(&self.target, policy, |connection| {
-                let request = request.clone();
-                async move { GroupsClient::new(connection.channel).group_heartbeat(request).await }
-            })
-            .await
     }
 }
 

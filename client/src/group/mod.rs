@@ -98,7 +98,7 @@ impl GroupConsumer {
             max_wait_ms: millis_u32(config.session_timeout / 3),
             ..v1::GroupHeartbeatRequest::default()
         };
-        let heartbeat = Arc::new(HeartbeatState::new(&config.group, Membership::new(request)));
+        let heartbeat = Arc::new(HeartbeatState::new(Membership::new(request)));
         let mut task = JoinSet::new();
         task.spawn(Arc::clone(&heartbeat).run(client.clone()));
         let group = config.group.clone();
@@ -331,7 +331,7 @@ impl GroupConsumer {
         let leave_request = self.heartbeat.membership().leave_request();
         if self.heartbeat.membership().committer().is_some() {
             // If this request is lost, the session times out instead.
-            if let Err(error) = self.heartbeat.send(&self.client.shared, leave_request).await {
+            if let Err(error) = self.client.groups().heartbeat(leave_request).await {
                 tracing::debug!(%error, "leaving the group failed; its session will end");
             }
         }
