@@ -5,8 +5,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quipu_cel::Outcome;
 use quipu_client::{Client, ConsumedRecord};
+use quipu_query::summary::{cell, position};
 
-use crate::output::event::cell;
 use crate::output::note;
 use crate::output::table::grouped;
 
@@ -79,8 +79,4 @@ impl Counts {
         }
         self.unreadable += count;
     }
-}
-
-pub(crate) fn position(record: &ConsumedRecord) -> String {
-    format!("{}/{}:{}", record.topic, record.partition, record.offset)
 }

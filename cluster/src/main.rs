@@ -7,22 +7,18 @@
 
 mod args;
 mod bench;
-mod cloudevents;
 mod commands;
 mod deliveries;
 mod demo;
 mod failure;
 mod first_steps;
-mod folded;
 mod input;
 mod interrupts;
-mod json_error;
 mod latency;
 mod left_out;
 mod local;
 mod login;
 mod output;
-mod position;
 mod reconfigure;
 mod upgrade;
 

@@ -2,6 +2,7 @@
 //! resumes or joins the cluster.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
 use node_core::cause::Cause;
@@ -11,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use node_gateway::Gateway;
 use node_raft::peer::Peers;
 use node_replica::bootstrap::{BootstrapError, ClusterBootstrap};
 use node_replica::cluster_node::NodeContext;
@@ -91,6 +93,10 @@ impl Node {
         )?;
         let grpc = listen(&env, config.grpc_listeners()).await?;
         let kafka = listen(&env, config.kafka_listeners()).await?;
+        let api = match config.api_listen {
+            Some(address) => Some(listen_on(&env, address).await?),
+            None => None,
+        };
         let stop = CancellationToken::new();
         let node_ctx = NodeContext {
             me: identity.node,
@@ -106,7 +112,7 @@ impl Node {
         tracing::info!(node = %node_ctx.me, label = %node_ctx.label, "the store is open");
         let bootstrap = ClusterBootstrap::new(node_ctx.clone(), identity, readiness.clone());
         let ctx = Arc::new(RequestContext::new(node_ctx, bootstrap.clone(), acceptor));
-        serve(&ctx, grpc, kafka);
+        serve(&ctx, grpc, kafka, api);
         let fatal = watch::Sender::new(None);
         let node = Self {
             ctx,
@@ -243,7 +249,12 @@ impl Node {
     }
 }
 
-fn serve(ctx: &Arc<RequestContext>, grpc: Vec<Listener>, kafka: Vec<Listener>) {
+fn serve(
+    ctx: &Arc<RequestContext>,
+    grpc: Vec<Listener>,
+    kafka: Vec<Listener>,
+    api: Option<Listener>,
+) {
     let stop = ctx.node_ctx.stop.clone();
     let audit_ctx = ctx.clone();
     let refused: RejectionCallback = Arc::new(move |connection, reason| {
@@ -253,20 +264,31 @@ fn serve(ctx: &Arc<RequestContext>, grpc: Vec<Listener>, kafka: Vec<Listener>) {
         let guard = |listener| ctx.acceptor.guard(listener, Protocol::Other, refused.clone());
         node_kafka::serve(kafka.into_iter().map(guard).collect(), ctx.clone());
     }
+    let guard = |listener| ctx.acceptor.guard(listener, Protocol::Grpc, refused.clone());
+    let mut grpc = Vec::from_iter(grpc.into_iter().map(guard));
+    let gateway = Gateway::new(ctx, &mut grpc[0]);
     for (index, listener) in grpc.into_iter().enumerate() {
-        let listener = ctx.acceptor.guard(listener, Protocol::Grpc, refused.clone());
-        node_grpc::serve(listener, ctx.on_listener(index), &ctx.bootstrap, stop.clone());
+        node_grpc::serve(listener, ctx.on_listener(index), gateway.clone(), stop.clone());
+    }
+    if let Some(listener) = api {
+        let listener = ctx.acceptor.guard(listener, Protocol::Other, refused);
+        node_http::serve(listener, ctx.clone(), gateway);
     }
     spawn_until(stop, Box::pin(background::run(ctx.clone())));
 }
 
 async fn listen(env: &Env, configs: Vec<ListenerConfig>) -> Result<Vec<Listener>, StartError> {
     let mut listeners = Vec::new();
-    for address in configs.into_iter().map(|config| config.listen.to_string()) {
-        let listener = env.network.listen(address.clone()).await;
-        listeners.push(listener.map_err(|source| StartError::Listen { address, source })?);
+    for config in configs {
+        listeners.push(listen_on(env, config.listen).await?);
     }
     Ok(listeners)
+}
+
+async fn listen_on(env: &Env, address: SocketAddr) -> Result<Listener, StartError> {
+    let address = address.to_string();
+    let listener = env.network.listen(address.clone()).await;
+    listener.map_err(|source| StartError::Listen { address, source })
 }
 
 fn spawn_until(stop: CancellationToken, task: impl Future<Output = ()> + Send + 'static) {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::ValueEnum;
 use quipu_batch::Header;
 use quipu_event::Path;
+use quipu_query::cloudevents::is_reserved_header;
 
 use super::values;
-use crate::cloudevents::is_reserved_header;
 use crate::output::template;
 
 /// Append records from stdin or a file

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use quipu_client::ResetPolicy;
+use quipu_query::position::{self, Position};
 
 use super::{OnGap, values};
 use crate::output::template::{self, Template};
-use crate::position::{self, Position};
 
 /// Read topics as a member of a consumer group
 ///

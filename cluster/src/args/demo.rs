@@ -16,6 +16,9 @@ pub(crate) struct DemoArgs {
     /// Only print the built-in events, to try other commands with them
     #[arg(long, conflicts_with = "data")]
     pub(crate) print_events: bool,
+    /// Leave the cluster running, with the killed node down, and print the console's address
+    #[arg(long, conflicts_with = "print_events")]
+    pub(crate) keep: bool,
     /// How long to append, in seconds
     #[arg(long, value_name = "S", default_value_t = 12,
         value_parser = clap::value_parser!(u64).range(3..=3_600))]

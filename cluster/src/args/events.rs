@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use jiff::Timestamp;
 use quipu_client::Moment;
+use quipu_query::position::{self, PositionError};
 
 use crate::output::template::Template;
-use crate::position::{self, EPOCH_MS_MIN, PositionError};
 
 /// Help text of `--where`.
 pub(super) const FILTER_HELP: &str = "Only events for which this CEL expression is true, such as \
@@ -110,15 +110,9 @@ pub(super) fn filter(text: &str) -> Result<String, String> {
 }
 
 fn time(text: &str) -> Result<Moment, PositionError> {
-    match text.trim_start_matches('@') {
-        "now" => Ok(Moment::Now),
-        time => Ok(Moment::Time(position::parse_time(time, Timestamp::now())?.as_millisecond())),
-    }
+    position::parse_moment_in_time(text, Timestamp::now())
 }
 
 fn moment(text: &str) -> Result<Moment, PositionError> {
-    match text.parse() {
-        Ok(version) if version < EPOCH_MS_MIN.unsigned_abs() => Ok(Moment::Version(version)),
-        _ => time(text),
-    }
+    position::parse_moment(text, Timestamp::now())
 }

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use quipu_query::position::{self, Position};
 
 use super::values;
-use crate::position::{self, Position};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {

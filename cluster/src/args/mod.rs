@@ -29,10 +29,10 @@ pub(crate) use access::{
 };
 pub(crate) use append::{AppendArgs, CompressionArg, InputArg};
 pub(crate) use bench::{
-    AggregatesBenchArgs, AppendBenchArgs, BatchArgs, BenchCommand, DiskBenchArgs, EventsBenchArgs,
-    FailoverBenchArgs, FaultArg, GroupsBenchArgs, IdleBenchArgs, KeysBenchArgs, LatencyBenchArgs,
-    OperateBenchArgs, PayloadArg, ReadBenchArgs, ReadMode, TargetArgs, TimeArgs, TopicArgs,
-    ValueArgs,
+    AggregatesBenchArgs, AppendBenchArgs, BatchArgs, BenchCommand, ConditionalBenchArgs,
+    DiskBenchArgs, EventsBenchArgs, FailoverBenchArgs, FaultArg, GroupsBenchArgs, IdleBenchArgs,
+    KeysBenchArgs, LatencyBenchArgs, OperateBenchArgs, PayloadArg, ReadBenchArgs, ReadMode,
+    TargetArgs, TimeArgs, TopicArgs, ValueArgs,
 };
 pub(crate) use cluster::{ClusterCommand, DownArgs, UpArgs};
 pub(crate) use consume::ConsumeArgs;

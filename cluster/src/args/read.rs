@@ -1,9 +1,9 @@
 //! Arguments of `quipu read` and `quipu keys`.
 
 use quipu_client::OutOfRange;
+use quipu_query::position::{self, Position};
 
 use crate::output::template::{self, Template};
-use crate::position::{self, Position};
 
 /// Read records
 ///

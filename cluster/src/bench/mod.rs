@@ -5,12 +5,13 @@
 //! - `load`, `steady`, `pace`, `chunk`, `payload`: load generation;
 //! - `meter`: throughput and latency; `sample`: resource use;
 //! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`, `keys`,
-//!   `aggregates`: the benchmarks;
+//!   `aggregates`, `conditional`: the benchmarks;
 //! - `figure`, `report`, `plot`: output.
 
 mod aggregates;
 mod append;
 mod chunk;
+mod conditional;
 mod disk;
 mod events;
 mod failover;
@@ -58,6 +59,7 @@ async fn run_one(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<(
         BenchCommand::Events(args) => events::run(global, &args).await,
         BenchCommand::Keys(args) => keys::run(global, &args).await,
         BenchCommand::Aggregates(args) => aggregates::run(global, &args).await,
+        BenchCommand::Conditional(args) => conditional::run(global, &args).await,
         BenchCommand::Idle(args) => idle::run(global, &args).await,
         BenchCommand::Disk(args) => disk::run(global, &args).await,
         BenchCommand::Groups(args) => groups::run(global, &args).await,

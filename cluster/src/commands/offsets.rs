@@ -1,10 +1,10 @@
 //! Resolves command-line positions to partition offsets.
 
 use anyhow::bail;
-use quipu_client::{Client, Offsets, Position as Lookup};
+use quipu_client::{Client, Offsets};
+use quipu_query::position::Position;
 
 use crate::failure::usage;
-use crate::position::Position;
 
 /// Returns the offset at `position`, with the partition's bounds at the time of the lookup.
 pub(super) async fn resolve(
@@ -13,15 +13,7 @@ pub(super) async fn resolve(
     partition: u32,
     position: Position,
 ) -> anyhow::Result<Offsets> {
-    let lookup = match position {
-        Position::Earliest => Lookup::Earliest,
-        Position::Latest | Position::Offset(_) | Position::BeforeEnd(_) => Lookup::Latest,
-        Position::EntryTime(time) => {
-            Lookup::EntryTime(u64::try_from(time.as_millisecond()).unwrap_or(0))
-        }
-        Position::EventTime(time) => Lookup::EventTime(time.as_millisecond()),
-    };
-    let found = client.list_offsets(topic, partition, lookup).await?;
+    let found = client.list_offsets(topic, partition, position.lookup()).await?;
     within(topic, partition, position, found)
 }
 
@@ -48,15 +40,7 @@ fn within(
     position: Position,
     found: Offsets,
 ) -> anyhow::Result<Offsets> {
-    let offset = match position {
-        Position::Offset(offset) => offset,
-        Position::BeforeEnd(count) => {
-            found.high_watermark.saturating_sub(count).max(found.log_start_offset)
-        }
-        Position::Earliest | Position::Latest | Position::EntryTime(_) | Position::EventTime(_) => {
-            found.offset
-        }
-    };
+    let offset = position.offset(found);
     let bounds = found.log_start_offset..=found.high_watermark;
     if !bounds.contains(&offset) {
         bail!(

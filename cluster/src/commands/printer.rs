@@ -4,11 +4,11 @@ use std::io::Write as _;
 
 use anyhow::Context as _;
 use quipu_client::{Client, ConsumedRecord, EventReader, VersionedRecord};
+use quipu_query::summary::cell;
+use quipu_query::summary::position;
 
 use crate::args::OutputForm;
 use crate::failure::usage;
-use crate::left_out::position;
-use crate::output::event::cell;
 use crate::output::record::RecordFormat;
 use crate::output::template::Template;
 use crate::output::{PipeClosedError, note};

@@ -5,13 +5,13 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use quipu_client::{Client, Events, Trace};
 use quipu_event::Attribute;
+use quipu_query::summary::cell;
+use quipu_query::summary::position;
 
 use crate::args::{DEFAULT_FORMAT, GetArgs, GlobalArgs, SearchArgs, TraceArgs};
 use crate::commands::printer::{self, Printer};
 use crate::commands::{connect, is_json};
 use crate::failure::usage;
-use crate::left_out::position;
-use crate::output::event::cell;
 use crate::output::trace_tree::{TraceTree, cells};
 use crate::output::{note, print, print_json, print_line};
 

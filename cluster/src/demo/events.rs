@@ -7,8 +7,8 @@ use anyhow::{Context as _, bail};
 use bytes::Bytes;
 use futures::FutureExt as _;
 use jiff::Timestamp;
+use quipu_query::cloudevents::{self, EventRecord};
 
-use crate::cloudevents::{self, EventRecord};
 use crate::input::json_values::JsonValues;
 use crate::input::{Item, JSON_BYTES_MAX, scalar_at};
 
@@ -93,6 +93,15 @@ mod tests {
         assert_eq!(events.len(), 12_134);
         let keys: BTreeSet<&Bytes> = events.iter().map(|event| &event.key).collect();
         assert_eq!(keys.len(), 2_048);
+    }
+
+    #[test]
+    fn every_flights_event_comes_back_equal_to_its_line() {
+        for line in String::from_utf8(flights().unwrap()).unwrap().lines() {
+            let record = cloudevents::record_of_line(line.as_bytes()).unwrap();
+            let back = cloudevents::line_of_record(&record.headers, record.value.as_deref());
+            assert_eq!(back.unwrap(), line);
+        }
     }
 
     #[test]

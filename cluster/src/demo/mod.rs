@@ -35,7 +35,7 @@ use crate::demo::workload::Workload;
 use crate::failure::{self, CommandError};
 use crate::first_steps;
 use crate::interrupts::Interrupts;
-use crate::output::{print_json, print_line};
+use crate::output::{note, print_json, print_line};
 
 const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 6;
@@ -44,7 +44,7 @@ const REPLICAS: u32 = 3;
 /// Maximum number of violations printed; a broken cluster may have thousands.
 const VIOLATIONS_SHOWN: usize = 20;
 
-/// Runs the demo. Whatever happens, its nodes are stopped and their data deleted.
+/// Runs the demo. Its nodes and their data are removed, unless it succeeds with `--keep`.
 pub(crate) async fn run(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<()> {
     if args.print_events {
         return crate::output::print(&events::flights()?);
@@ -67,7 +67,10 @@ async fn run_to_verdict(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<(
         progress.log(&format!("Kafka clients can connect, too: bootstrap.servers={servers}"));
     }
     let client = connect(&nodes).await?;
-    let topic = NewTopic { replication_factor: REPLICAS, ..NewTopic::new(TOPIC, PARTITIONS) };
+    let mut topic = NewTopic { replication_factor: REPLICAS, ..NewTopic::new(TOPIC, PARTITIONS) };
+    if args.keep {
+        topic.configs.extend(["keys", "events"].map(|name| (name.into(), "indexed".into())));
+    }
     client.admin().create_topic(topic).await.context("can't create the topic")?;
     progress.log(&format!(
         "appending {} events to {PARTITIONS} partitions, {REPLICAS} replicas each",
@@ -93,8 +96,14 @@ async fn run_to_verdict(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<(
     history.nodes = nodes.ids();
     history.replicas = final_state::replicas(&reader, &history).await?;
     progress.end();
-    drop(nodes);
-    report(global, &check_history(&history))
+    report(global, &check_history(&history))?;
+    let next_steps = if args.keep { nodes.keep().await? } else { first_steps::after_demo() };
+    if global.output != OutputForm::Json {
+        print_line(&next_steps)?;
+    } else if args.keep {
+        note(&next_steps);
+    }
+    Ok(())
 }
 
 async fn connect(nodes: &DemoNodes) -> anyhow::Result<Client> {
@@ -127,9 +136,6 @@ fn report(global: &GlobalArgs, verdict: &Verdict) -> anyhow::Result<()> {
             eprintln!("and {more} more; -o json lists all");
         }
         print_line(&verdict.to_string())?;
-        if verdict.is_good() {
-            print_line(&first_steps::after_demo())?;
-        }
     }
     if verdict.is_good() { Ok(()) } else { Err(CommandError::Reported.into()) }
 }

@@ -24,8 +24,9 @@ pub(super) struct DemoNodes {
     cluster: LocalCluster,
     /// Every process that was started, kept to be reaped so that none remains a zombie.
     children: Vec<Child>,
+    killed: Option<u64>,
     // Declared last so that it is dropped last, because the nodes write into it.
-    _folder: TempDir,
+    folder: TempDir,
 }
 
 impl DemoNodes {
@@ -41,7 +42,7 @@ impl DemoNodes {
             .with_context(|| format!("can't make a folder in {}", below.display()))?;
         let layout = Layout::new(&ports::free(NODES)?);
         let cluster = LocalCluster::new(ClusterDir::new(folder.path()), layout, quipud);
-        let mut nodes = DemoNodes { cluster, children: Vec::new(), _folder: folder };
+        let mut nodes = DemoNodes { cluster, children: Vec::new(), killed: None, folder };
         for node_id in nodes.ids() {
             nodes.launch(node_id)?;
         }
@@ -90,9 +91,29 @@ impl DemoNodes {
 
     /// Restarts a killed node on its existing data.
     pub(super) async fn restart(&mut self, node_id: u64) -> anyhow::Result<()> {
+        self.killed = Some(node_id);
         self.launch(node_id)?;
         self.cluster.wait_reachable(node_id).await?;
         Ok(())
+    }
+
+    /// Kills the restarted node again, and lets the others outlive this process. Returns what the
+    /// user needs to go on.
+    pub(super) async fn keep(mut self) -> anyhow::Result<String> {
+        let killed = self.killed.context("the demo has killed no node")?;
+        self.kill(killed)?;
+        self.wait_killed(killed).await?;
+        let urls = self.cluster.api_urls();
+        let url = urls.first().context("this quipud has no console")?;
+        self.children.clear();
+        self.folder.disable_cleanup(true);
+        let dir = self.folder.path().display();
+        Ok(format!(
+            "\nThe cluster keeps running, and node {killed} is down again.\n  \
+             quipu --dir '{dir}' cluster up                  starts it\n  \
+             quipu --dir '{dir}' cluster down --delete-data  ends all\n\
+             The console: {url}"
+        ))
     }
 
     fn process(&self, node_id: u64) -> anyhow::Result<&ProcessId> {

@@ -5,12 +5,13 @@
 //! array.
 
 use bytes::Bytes;
+use quipu_query::json::on_one_line;
+use quipu_query::json_error;
 use serde::de::IgnoredAny;
 use tokio::io::AsyncBufRead;
 
 use super::source::{InputKind, Source};
 use super::{InputError, Item};
-use crate::json_error;
 
 /// Reads objects one by one.
 #[derive(Debug)]
@@ -172,17 +173,6 @@ fn check(text: &[u8], line: u64, is_complete: bool) -> Result<(), InputError> {
             Err(InputError::new(line, format!("the object that begins here: {fault} of line {at}")))
         }
     }
-}
-
-/// Removes the whitespace outside of strings from valid JSON.
-pub(crate) fn on_one_line(text: &[u8]) -> Vec<u8> {
-    let mut scan = Scan::default();
-    let is_kept = |byte: &u8| {
-        let is_blank = matches!(*byte, b' ' | b'\t' | b'\r' | b'\n') && !scan.in_string;
-        scan.step(*byte);
-        !is_blank
-    };
-    text.iter().copied().filter(is_kept).collect()
 }
 
 /// Tracks nesting and strings to find the end of an object.

@@ -7,7 +7,6 @@
 //! Only one record is in memory at a time. Every error names its line.
 
 mod csv;
-pub(crate) mod json_fields;
 pub(crate) mod json_values;
 mod lines;
 mod placement;

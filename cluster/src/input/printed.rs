@@ -8,11 +8,11 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quipu_batch::Header;
 use quipu_client::AppendRecord;
+use quipu_query::json::JsonFields;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::Parsed;
-use super::json_fields::JsonFields;
 
 /// A header name or value: UTF-8 text, or base64 for binary data.
 #[derive(Deserialize)]

@@ -4,12 +4,12 @@ use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use quipu_client::AppendRecord;
 use quipu_event::{Path, time_ms};
+use quipu_query::cloudevents::{EventRecord, record_of_line};
+use quipu_query::json_error;
 use serde::de::IgnoredAny;
 
 use super::{Parsed, printed};
 use crate::args::{AppendArgs, InputArg};
-use crate::cloudevents::{EventRecord, record_of_line};
-use crate::json_error;
 
 /// Parses the text of one record.
 ///

@@ -50,6 +50,9 @@ pub(crate) struct LocalNode {
     /// `None` if the binary that was last started does not support the Kafka protocol.
     #[serde(default)]
     pub(crate) kafka_port: Option<u16>,
+    /// Like `kafka_port`, for the HTTP API.
+    #[serde(default)]
+    pub(crate) api_port: Option<u16>,
     /// The process that was last started. It may have exited, and its pid may have been reused.
     pub(crate) process: Option<ProcessId>,
 }
@@ -63,6 +66,11 @@ impl LocalNode {
     /// The address for metrics and health.
     pub(crate) fn http_address(&self) -> String {
         format!("127.0.0.1:{}", self.http_port)
+    }
+
+    /// Where the HTTP API and the console are.
+    pub(crate) fn api_address(&self) -> Option<String> {
+        self.api_port.map(|port| format!("127.0.0.1:{port}"))
     }
 
     /// Where Kafka clients reach it.
@@ -91,6 +99,7 @@ impl Layout {
             listen_port,
             http_port,
             kafka_port: None,
+            api_port: None,
             process: None,
         });
         node_id

@@ -2,7 +2,7 @@
 //!
 //! - `layout`: the cluster's directory and the file that records its nodes;
 //! - `processes`: starts, identifies and signals processes;
-//! - `ports`, `kafka_port`: choose and check the nodes' ports;
+//! - `ports`, `client_port`: choose and check the nodes' ports;
 //! - `start`: brings a layout up as a healthy cluster.
 //!
 //! The parts shared with other programs are in the package `local-nodes`.
@@ -10,7 +10,7 @@
 //! **Invariant:** signals go only to processes that this module started, verified by their start
 //! time at the moment of sending.
 
-pub(crate) mod kafka_port;
+pub(crate) mod client_port;
 pub(crate) mod layout;
 pub(crate) mod ports;
 pub(crate) mod processes;

@@ -48,6 +48,7 @@ pub(crate) struct NodeCommand {
     pub(crate) http_listen: String,
     /// The Kafka listener's address, or `None` to disable it.
     pub(crate) kafka_listen: Option<String>,
+    pub(crate) api_listen: Option<String>,
     pub(crate) data_dir: PathBuf,
     pub(crate) log_file: PathBuf,
     /// Addresses of the cluster's nodes.
@@ -84,6 +85,7 @@ impl NodeCommand {
             .arg(&self.data_dir)
             .args(["--join", &self.join.join(",")])
             .args(kafka.flat_map(|listen| ["--kafka-listen", listen, "--kafka-advertise", listen]))
+            .args(self.api_listen.iter().flat_map(|listen| ["--api-listen", listen]))
             .stdin(Stdio::null())
             .stdout(log.try_clone().context("can't share the log file")?)
             .stderr(log)

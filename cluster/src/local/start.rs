@@ -12,7 +12,7 @@ use quipu_client::Admin;
 use tokio::time::Instant;
 
 use crate::failure;
-use crate::local::kafka_port::{self, KafkaPort};
+use crate::local::client_port::{self, API_PORT, ClientPort, KAFKA_PORT};
 use crate::local::layout::{ClusterDir, Layout};
 use crate::local::processes::{NodeCommand, ProcessId, ProcessState};
 
@@ -34,18 +34,18 @@ pub(crate) struct LocalCluster {
     pub(crate) dir: ClusterDir,
     pub(crate) layout: Layout,
     pub(crate) quipud: PathBuf,
-    /// Kafka ports reserved for the nodes started by this command, which may not be listening yet.
-    kafka_ports: BTreeMap<u64, KafkaPort>,
+    /// Ports reserved for the nodes started by this command, which may not be listening yet.
+    client_ports: BTreeMap<u64, Vec<ClientPort>>,
 }
 
 impl LocalCluster {
     pub(crate) fn new(dir: ClusterDir, layout: Layout, quipud: PathBuf) -> LocalCluster {
-        LocalCluster { dir, layout, quipud, kafka_ports: BTreeMap::new() }
+        LocalCluster { dir, layout, quipud, client_ports: BTreeMap::new() }
     }
 
     /// Starts one node and records its process. The caller owns the `Child` and may drop it.
     pub(crate) fn start(&mut self, node_id: u64) -> anyhow::Result<Child> {
-        self.choose_kafka_port(node_id)?;
+        self.choose_client_ports(node_id)?;
         let join = self.layout.addresses();
         let node = self.layout.node_mut(node_id)?;
         let command = NodeCommand {
@@ -54,6 +54,7 @@ impl LocalCluster {
             listen: node.address(),
             http_listen: node.http_address(),
             kafka_listen: node.kafka_address(),
+            api_listen: node.api_address(),
             data_dir: self.dir.data_dir(node_id),
             log_file: self.dir.log_file(node_id),
             join,
@@ -65,20 +66,34 @@ impl LocalCluster {
         Ok(child)
     }
 
-    /// The node keeps its port as long as nothing else listens there.
-    fn choose_kafka_port(&mut self, node_id: u64) -> anyhow::Result<()> {
-        self.kafka_ports.remove(&node_id);
+    /// The node keeps a port as long as nothing else listens there.
+    fn choose_client_ports(&mut self, node_id: u64) -> anyhow::Result<()> {
+        let claims = self.client_ports.entry(node_id).or_default();
+        claims.clear();
         let others = self.layout.nodes.iter().filter(|node| node.node_id != node_id);
-        let neighbours: Vec<u16> = others.filter_map(|node| node.kafka_port).collect();
+        let fixed = self.layout.nodes.iter().flat_map(|node| [node.listen_port, node.http_port]);
+        let chosen = others.flat_map(|node| [node.kafka_port, node.api_port]).flatten();
+        let neighbours = Vec::from_iter(chosen.chain(fixed));
         let node = self.layout.node_mut(node_id)?;
-        if !kafka_port::is_served_by(&self.quipud) {
-            node.kafka_port = None;
-            return Ok(());
+        let help = client_port::help_of(&self.quipud);
+        for (flag, first, port) in [
+            ("--kafka-listen", KAFKA_PORT, &mut node.kafka_port),
+            ("--api-listen", API_PORT, &mut node.api_port),
+        ] {
+            let choose = || ClientPort::choose(first, node_id, *port, &neighbours);
+            let claim = help.contains(flag).then(choose).transpose()?;
+            *port = claim.as_ref().map(|claim| claim.number);
+            claims.extend(claim);
         }
-        let port = KafkaPort::choose(node_id, node.kafka_port, &neighbours)?;
-        node.kafka_port = Some(port.number);
-        self.kafka_ports.insert(node_id, port);
         Ok(())
+    }
+
+    /// The URL of the HTTP API and the console of each node that runs.
+    pub(crate) fn api_urls(&self) -> Vec<String> {
+        let scheme = if self.dir.authority().is_some() { "https" } else { "http" };
+        let down = self.nodes_down();
+        let running = self.layout.nodes.iter().filter(|node| !down.contains(&node.node_id));
+        running.filter_map(|node| Some(format!("{scheme}://{}", node.api_address()?))).collect()
     }
 
     /// Nodes whose process has ended or was never started.

@@ -3,7 +3,6 @@
 //! A write to a closed pipe (`quipu read t | head`) becomes [`PipeClosedError`], which ends the
 //! command quietly.
 
-pub(crate) mod event;
 pub(crate) mod live;
 pub(crate) mod reader;
 pub(crate) mod record;

@@ -5,8 +5,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use quipu_client::ConsumedRecord;
+use quipu_query::cloudevents::{EventError, line_of_record};
 
-use crate::cloudevents::{EventError, line_of_record};
 use crate::output::template::Template;
 
 /// How records are printed.

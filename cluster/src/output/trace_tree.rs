@@ -1,12 +1,11 @@
 //! Renders the events of a trace as trees of causes and effects, or as a Mermaid diagram.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use quipu_batch::names;
 use quipu_client::ConsumedRecord;
+use quipu_query::summary::{EventSummary, cell};
+use quipu_query::trace::{Sibling, Step, causal_order};
 
-use super::event::{EventSummary, cell};
 use super::table::{Column, table};
 
 /// Maximum indentation in characters. Deeper branches are not indented further.
@@ -25,48 +24,19 @@ struct Row {
 
 impl TraceTree {
     pub(crate) fn of(records: &[ConsumedRecord]) -> TraceTree {
-        let mut records = Vec::from_iter(records);
-        records.sort_by_key(|record| {
-            (record.timestamp_ms, &record.topic, record.partition, record.offset)
-        });
-        let mut ids = BTreeMap::new();
-        for (at, record) in records.iter().enumerate().rev() {
-            ids.extend(qualified(record.envelope().id, record).map(|id| (id, at)));
-        }
-        let mut effects = vec![Vec::new(); records.len()];
-        let mut roots = Vec::new();
-        for (at, record) in records.iter().enumerate() {
-            match qualified(record.envelope().cause, record).find_map(|id| ids.get(&id)) {
-                Some(cause) => effects[*cause].push(at),
-                None => roots.push(at),
-            }
-        }
         let mut rows = Vec::new();
-        let mut is_drawn = vec![false; records.len()];
-        // Events in a causal cycle have no root, so afterwards try every event as one.
-        for root in roots.into_iter().chain(0..records.len()) {
-            let mut open = vec![(root, None, String::new(), String::new())];
-            while let Some((at, cause, branch, below)) = open.pop() {
-                if std::mem::replace(&mut is_drawn[at], true) {
-                    continue;
-                }
-                let below: String = below.chars().take(INDENT_MAX).collect();
-                for (number, effect) in effects[at].iter().rev().enumerate() {
-                    // A sole effect is not indented, so that long chains stay narrow.
-                    let (twig, space) = match number {
-                        0 if effects[at].len() == 1 => ("", ""),
-                        0 => ("└─", "  "),
-                        _ => ("├─", "│ "),
-                    };
-                    open.push((
-                        *effect,
-                        Some(rows.len()),
-                        below.clone() + twig,
-                        below.clone() + space,
-                    ));
-                }
-                rows.push(Row { event: EventSummary::of(records[at]), cause, branch });
-            }
+        // For each row, the prefix of the rows of its effects.
+        let mut indents: Vec<String> = Vec::new();
+        for Step { record, cause, sibling } in causal_order(records) {
+            // A sole effect is not indented, so that long chains stay narrow.
+            let (twig, space) = match sibling {
+                Sibling::Only => ("", ""),
+                Sibling::Last => ("└─", "  "),
+                Sibling::Earlier => ("├─", "│ "),
+            };
+            let indent = cause.map(|cause| indents[cause].clone()).unwrap_or_default();
+            indents.push(indent.chars().chain(space.chars()).take(INDENT_MAX).collect());
+            rows.push(Row { event: EventSummary::of(record), cause, branch: indent + twig });
         }
         TraceTree(rows)
     }
@@ -107,18 +77,6 @@ impl TraceTree {
         }
         text
     }
-}
-
-/// Returns an id with the record's correlation and source, with one of them, and alone. A cause is
-/// named only by its id, which several sources may use, so the closest of these decides.
-fn qualified<'a>(
-    id: Option<&'a [u8]>,
-    record: &'a ConsumedRecord,
-) -> impl Iterator<Item = [Option<&'a [u8]>; 3]> {
-    let (correlation, source) = (record.envelope().correlation, record.header(names::SOURCE));
-    let all =
-        [[id, correlation, source], [id, correlation, None], [id, None, source], [id, None, None]];
-    all.into_iter().filter(move |_| id.is_some())
 }
 
 /// Returns an event's table cells in column order.

@@ -64,10 +64,12 @@ fn appending_is_measured_at_a_cluster_that_lives_as_long_as_the_run() {
 }
 
 #[test]
-fn aggregates_are_loaded_whole_and_take_their_next_event() {
+fn the_benches_of_conditional_appends_know_the_versions_of_their_keys() {
     let folder = tempfile::tempdir().unwrap();
-    let report = bench(folder.path(), "aggregates --aggregates 32 --seconds 1").output().unwrap();
-    assert!(median(&object(&report), "records_per_s") > 0.0);
+    for command in ["aggregates --aggregates 32 --seconds 1", "conditional --seconds 1"] {
+        let report = bench(folder.path(), command).output().unwrap();
+        assert!(median(&object(&report), "records_per_s") > 0.0);
+    }
 }
 
 #[test]

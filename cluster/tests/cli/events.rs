@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quipu_proto::v1::queries_client::QueriesClient;
+use quipu_proto::v1::state_request::At;
+use quipu_proto::v1::{SearchRequest, StateRequest};
 use serde_json::{Value, json};
 
 use crate::local::LocalCluster;
@@ -56,10 +59,27 @@ fn the_flights_are_filtered_found_traced_and_folded_as_their_file_says() {
     assert!(local.fail(&["get", "x"], "").contains("there is no event \"x\" in flights"));
     let aircraft = Vec::from_iter(flights.iter().filter(|event| event["subject"] == AIRCRAFT));
     states(&local, &aircraft);
+    queries_by_grpc(&local, &aircraft);
     folds(&local, &aircraft, &folder.path().join("rules"));
     assert!(local.fail(&["append", "flights"], "no id").contains("needs an event id"));
     let elsewhere = local.fail(&words("append flights --cloudevents -p 0"), &file[..]);
     assert!(elsewhere.contains("goes to the partition of its key"), "{elsewhere}");
+}
+
+#[tokio::main]
+async fn queries_by_grpc(local: &LocalCluster, aircraft: &[&Value]) {
+    let mut node = QueriesClient::connect(format!("http://{}", local.address())).await.unwrap();
+    let search = SearchRequest { id: ids([aircraft[2]]).concat(), ..SearchRequest::default() };
+    let got = node.get(search.clone()).await.unwrap().into_inner().events;
+    let traced = node.trace(search).await.unwrap().into_inner().events;
+    assert_eq!((got.len(), &got[0].event, traced.len()), (1, &traced[2].event, aircraft.len()));
+    for ((index, found), expected) in (0_u32..).zip(traced).zip(aircraft) {
+        let data: Value = serde_json::from_slice(found.event.unwrap().value()).unwrap();
+        assert_eq!((found.cause, &data), (index.checked_sub(1), &expected["data"]));
+    }
+    let (topic, key, fold) = ("flights".into(), AIRCRAFT.into(), "n += 1".into());
+    let state = node.state(StateRequest { topic, key, fold, at: Some(At::Version(3)) }).await;
+    assert_eq!(state.unwrap().into_inner().json, r#"{"n":3}"#);
 }
 
 fn filters(local: &LocalCluster, flights: &[Value]) {

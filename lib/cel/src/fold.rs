@@ -11,11 +11,11 @@ use serde_json::{Map, Value as Json};
 
 use crate::error::ExpressionError;
 use crate::functions::{add, mixed};
-use crate::guard::{was_too_deep, within};
+use crate::guard::{spend, was_too_deep, weight, within};
 use crate::json;
 use crate::program::{Program, is_missing};
 
-/// Step budget of one rule for one event. It is generous, as a fold runs in its author's process.
+/// Step budget of one rule for one event. Nodes allow less, by [`Fold::apply_within`].
 const STEPS_MAX: usize = 50_000_000;
 
 /// Nesting limit of a state. A rule such as `all = [state]` deepens it with each event.
@@ -84,12 +84,27 @@ impl Fold {
         event: &Event<'_>,
         applied: &mut BTreeSet<usize>,
     ) -> Result<Option<EventError>, FoldError> {
+        self.apply_within(state, event, applied, &mut { usize::MAX })
+    }
+
+    /// Like [`Fold::apply`], with a step budget for all rules together. A rule also pays for the
+    /// size of its result, so the steps bound how much the rules add to the state.
+    ///
+    /// # Errors
+    /// As [`Fold::apply`].
+    pub fn apply_within(
+        &self,
+        state: &mut Json,
+        event: &Event<'_>,
+        applied: &mut BTreeSet<usize>,
+        steps_left: &mut usize,
+    ) -> Result<Option<EventError>, FoldError> {
         if self.rules.is_empty() {
             return Ok(merge_event(state, event));
         }
         for (number, rule) in self.rules.iter().enumerate() {
             let failed = |reason| FoldError { field: rule.field.clone(), reason };
-            if rule.apply(state, event).map_err(failed)? {
+            if rule.apply(state, event, steps_left).map_err(failed)? {
                 applied.insert(number);
             }
         }
@@ -122,9 +137,20 @@ impl Rule {
     }
 
     /// Returns `false` if the rule is skipped.
-    fn apply(&self, state: &mut Json, event: &Event<'_>) -> Result<bool, String> {
-        let run = || self.program.run(&self.program.root, event, state);
-        let value = match within(STEPS_MAX, run).ok_or("it takes too long")?.0 {
+    fn apply(
+        &self,
+        state: &mut Json,
+        event: &Event<'_>,
+        steps_left: &mut usize,
+    ) -> Result<bool, String> {
+        let run = || {
+            let result = self.program.run(&self.program.root, event, state);
+            spend(result.as_ref().map_or(0, weight));
+            result
+        };
+        let (result, steps) = within(STEPS_MAX.min(*steps_left), run).ok_or("it takes too long")?;
+        *steps_left -= steps;
+        let value = match result {
             Ok(value) => value,
             Err(_) if was_too_deep() => {
                 return Err(format!("it reads JSON of more than {} levels", json::DEPTH_MAX));

@@ -9,15 +9,15 @@ use node_runtime::env::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-use crate::login::ConnectionState;
+use node_service::access::HeaderLogin;
 
 pub(crate) struct Connection(pub(crate) Socket);
 
 impl Connected for Connection {
-    type ConnectInfo = Arc<ConnectionState>;
+    type ConnectInfo = Arc<HeaderLogin>;
 
-    fn connect_info(&self) -> Arc<ConnectionState> {
-        Arc::new(ConnectionState::new(self.0.info.clone()))
+    fn connect_info(&self) -> Arc<HeaderLogin> {
+        Arc::new(HeaderLogin::new(self.0.info.clone()))
     }
 }
 

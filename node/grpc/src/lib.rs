@@ -8,7 +8,7 @@
 //! - `login`: authentication and the request quota.
 //! - `admission`: the limit on concurrent calls.
 //! - The service: `log` (with `append_stream`, `read_stream` and `follow`), `events`, `groups`,
-//!   `admin` or `access`. They use `convert` for messages and `status` for errors.
+//!   `queries`, `admin` or `access`. They use `convert` for messages and `status` for errors.
 //! - `delivery`: holds a read's memory until the response is sent. `date_header` adds the date.
 //!
 //! `peer_server` and `peer_access` serve other nodes; `health` and `reflection` serve generic
@@ -35,6 +35,7 @@ mod log;
 mod login;
 mod peer_access;
 mod peer_server;
+mod queries;
 mod read_stream;
 mod reflection;
 mod serve;
@@ -52,6 +53,7 @@ use quipu_proto::v1::events_server::EventsServer;
 use quipu_proto::v1::groups_server::GroupsServer;
 use quipu_proto::v1::keys_server::KeysServer;
 use quipu_proto::v1::log_server::LogServer;
+use quipu_proto::v1::queries_server::QueriesServer;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 
@@ -65,7 +67,9 @@ use self::health::Serving;
 use self::keys::KeysService;
 use self::log::LogService;
 use self::login::for_clients;
+use self::queries::QueriesService;
 pub use self::serve::serve;
+use node_gateway::Gateway;
 use node_runtime::limits;
 use node_service::{Permit, RequestContext};
 
@@ -81,7 +85,7 @@ fn with_permit<T>(
 }
 
 /// Returns the routes of all public services.
-pub(crate) fn services(ctx: Arc<RequestContext>) -> Routes {
+pub(crate) fn services(ctx: Arc<RequestContext>, gateway: Arc<Gateway>) -> Routes {
     let admission = Admission(ctx.calls.clone());
     let log = LogServer::new(LogService)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -93,6 +97,9 @@ pub(crate) fn services(ctx: Arc<RequestContext>) -> Routes {
         .max_decoding_message_size(limits::DECODE_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let keys = KeysServer::new(KeysService)
+        .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let queries = QueriesServer::new(QueriesService(gateway))
         .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let groups = GroupsServer::new(GroupsService)
@@ -108,6 +115,7 @@ pub(crate) fn services(ctx: Arc<RequestContext>) -> Routes {
         .add_service(for_clients(&ctx, admission.over(events)))
         .add_service(for_clients(&ctx, admission.over(data)))
         .add_service(for_clients(&ctx, admission.over(keys)))
+        .add_service(for_clients(&ctx, admission.over(queries)))
         .add_service(for_clients(&ctx, admission.over(groups)))
         .add_service(for_clients(&ctx, admission.over(admin)))
         .add_service(for_clients(&ctx, admission.over(access)))

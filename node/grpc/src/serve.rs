@@ -12,8 +12,8 @@ use super::login::for_nodes;
 use super::peer_access::PeerAccessService;
 use super::services;
 use crate::peer_server::PeerServer;
+use node_gateway::Gateway;
 use node_raft::peer::NodeCheck;
-use node_replica::bootstrap::ClusterBootstrap;
 use node_runtime::env::Listener;
 use node_runtime::limits;
 use node_service::RequestContext;
@@ -23,13 +23,14 @@ use node_service::RequestContext;
 pub fn serve(
     listener: Listener,
     ctx: Arc<RequestContext>,
-    bootstrap: &Arc<ClusterBootstrap>,
+    gateway: Arc<Gateway>,
     stop: CancellationToken,
 ) {
+    let bootstrap = &ctx.bootstrap;
     let (peer, raft) = PeerServer::services(bootstrap, &stop);
     let clock = ctx.clock();
     let peer_access = WardenServer::new(PeerAccessService(ctx.clone()));
-    let routes = services(ctx.clone())
+    let routes = services(ctx.clone(), gateway)
         .add_service(for_nodes(&ctx, peer))
         .add_service(for_nodes(&ctx, raft))
         .add_service(for_nodes(&ctx, peer_access));

@@ -9,6 +9,7 @@
 mod access;
 mod admin;
 mod events;
+mod gateway;
 mod keys;
 mod reads;
 mod records;
@@ -19,6 +20,7 @@ use std::time::Duration;
 pub use self::access::*;
 pub use self::admin::*;
 pub use self::events::*;
+pub use self::gateway::*;
 pub use self::keys::*;
 pub use self::reads::*;
 pub use self::records::*;

@@ -17,7 +17,10 @@ use crate::kit::{free_port, quipud_command, until_or_timeout};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Settings whose effect other tests check.
-const TESTED_ELSEWHERE: [&str; 10] = [
+const TESTED_ELSEWHERE: [&str; 12] = [
+    // client/scenes
+    "api-listen",
+    "api-origins",
     // cluster_tests::key_versions
     "key-read-cache-bytes",
     // node/schemas/src/tests.rs

@@ -179,7 +179,9 @@ fn is_left_out(name: &str) -> bool {
         || ["target", "corpus", "artifacts"].iter().any(|dir| name == format!("node/fuzz/{dir}"))
         || name == "target"
         || name.starts_with("target-")
-        || name.ends_with(".profraw")
+        || [".profraw", "/node_modules", "/__pycache__", "/dist"]
+            .iter()
+            .any(|end| name.ends_with(end))
 }
 
 mod the_rules {

@@ -37,6 +37,18 @@ pub(crate) enum BenchCommand {
     Keys(KeysBenchArgs),
     /// Load an aggregate of ten events and append one, with 16 clients
     Aggregates(AggregatesBenchArgs),
+    /// Append to one key with its expected version, one event at a time
+    Conditional(ConditionalBenchArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ConditionalBenchArgs {
+    /// How long the writer is measured
+    #[arg(long, value_name = "S", default_value_t = 5,
+        value_parser = clap::value_parser!(u64).range(1..=3_600))]
+    pub(crate) seconds: u64,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]

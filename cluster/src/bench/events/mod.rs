@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use quipu_cel::Fold;
 use quipu_client::{Client, Events, Moment, NewTopic};
+use quipu_query::folded::Folded;
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -20,7 +21,6 @@ use super::report::{Report, Run};
 use super::target::Target;
 use crate::args::{EventsBenchArgs, GlobalArgs};
 use crate::failure::usage;
-use crate::folded::Folded;
 use crate::latency::Latencies;
 
 const PARTITIONS: u32 = 6;

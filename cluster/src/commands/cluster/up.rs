@@ -58,6 +58,9 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     if let Some(servers) = cluster.layout.bootstrap_servers() {
         print_line(&format!("\nKafka clients connect to: bootstrap.servers={servers}"))?;
     }
+    if let urls @ [_, ..] = &cluster.api_urls()[..] {
+        print_line(&format!("The console and the HTTP API: {}", urls.join(" ")))?;
+    }
     if let Some(authority) = cluster.dir.authority() {
         print_line(&format!(
             "Clients trust {}, and log in; see `quipu user add`.",

@@ -8,6 +8,7 @@
 //! - `build` (the source tree and minutes of time), `hosts` (several machines) or `containers`: the
 //!   block does not run, but our programs must accept its arguments.
 //!
+//! `client/scenes/test_examples.py` runs the blocks `sh http`, `python` and `js`.
 //! `text` blocks are not checked. `hex` blocks are tested next to their formats (`node/core`,
 //! `proto/batch`, `node/storage/src/keys.rs`).
 
@@ -109,7 +110,7 @@ fn run_marked(sandbox: &Sandbox, mark: &str) {
 #[test]
 fn commands_that_cannot_run_here_have_valid_arguments() {
     let blocks = all_blocks();
-    let runs = |block: &Block| ["", OLD, SECURE].contains(&block.needs.as_str());
+    let runs = |block: &Block| ["", OLD, SECURE, "http"].contains(&block.needs.as_str());
     let marked = blocks.iter().filter(|block| block.is_shell() && !runs(block));
     let mut rejected = Vec::new();
     for block in marked {
@@ -189,7 +190,7 @@ fn data_on_pages_is_what_it_says() {
             }
             "toml" => settings_error(&block.text),
             "rust" if !rust::is_tested(&block) => Some("no test runs this".to_owned()),
-            "rust" | "sh" | "console" | "text" | "hex" => None,
+            "rust" | "sh" | "console" | "text" | "hex" | "python" | "js" => None,
             // `scripts/kafka/migrate.py` gives this one to MirrorMaker.
             "properties" if block.location.starts_with("docs/migrating.md") => None,
             other => Some(format!("what is `{other}`?")),

@@ -1,12 +1,13 @@
 //! Tests of TLS, logins, permissions, quotas and the audit log, on real nodes.
 //!
-//! - `nodes`: the test cluster; `wire`: raw gRPC and Kafka requests;
-//! - `grpc_rules`, `kafka_rules`: the permissions that each request needs;
+//! - `nodes`: the test cluster; `wire`: raw gRPC, HTTP and Kafka requests;
+//! - `grpc_rules`, `http_rules`, `kafka_rules`: the permissions that each request needs;
 //! - `logins`: secrets, revocation and the audit log; `rolling`: changes under load; `quotas`;
 //! - `certificates`: validation and renewal; `sessions`: SASL and Kafka's admin tools.
 
 mod certificates;
 mod grpc_rules;
+mod http_rules;
 mod kafka_rules;
 mod logins;
 mod nodes;

@@ -27,6 +27,7 @@ pub(crate) struct Node {
     pub(crate) grpc: String,
     pub(crate) kafka: String,
     pub(crate) http: String,
+    pub(crate) api: String,
     has_tls: bool,
     pub(crate) process: NodeProcess,
 }
@@ -68,11 +69,12 @@ impl Cluster {
         variables: &[(&'static str, &'static str)],
     ) -> (Cluster, Client) {
         let folder = tempfile::tempdir().unwrap();
-        let ports = local_nodes::ports::free((3 * count).into()).unwrap();
-        let nodes = Vec::from_iter(ports.chunks(3).map(|ports| {
-            let [grpc, kafka, http] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
+        let ports = local_nodes::ports::free((4 * count).into()).unwrap();
+        let nodes = Vec::from_iter(ports.chunks(4).map(|ports| {
+            let [grpc, kafka, http, api] =
+                [0, 1, 2, 3].map(|index| format!("127.0.0.1:{}", ports[index]));
             let process = NodeProcess::new(folder.path().join(format!("log-{}", ports[0])));
-            Node { grpc, kafka, http, has_tls: false, process }
+            Node { grpc, kafka, http, api, has_tls: false, process }
         }));
         let authority = Authority(folder.path().join("tls"));
         let mut cluster = Cluster { nodes, authority, variables: variables.into(), folder };
@@ -98,12 +100,12 @@ impl Cluster {
     }
 
     pub(crate) fn quipud(&self, index: usize, mode: &str) -> Command {
-        let Node { grpc, kafka, http, .. } = &self.nodes[index];
+        let Node { grpc, kafka, http, api, .. } = &self.nodes[index];
         let id = index + 1;
         let arguments = format!(
             "--node-id {id} --data-dir data-{id} --listen {grpc} --kafka-listen {kafka} \
              --http-listen {http} --security {mode} --tls-authority tls/authority.pem \
-             --tls-certificate tls/node-{id}.pem --tls-key tls/node-{id}.key"
+             --tls-certificate tls/node-{id}.pem --tls-key tls/node-{id}.key --api-listen {api}"
         );
         let mut command =
             process::command(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));

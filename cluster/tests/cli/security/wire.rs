@@ -1,4 +1,4 @@
-//! Raw gRPC and Kafka requests, and a check of the permissions that a request needs.
+//! Raw gRPC, HTTP and Kafka requests, and a check of the permissions that a request needs.
 
 use bytes::{Buf as _, BufMut as _};
 use kafka_caller::Connection;
@@ -6,6 +6,7 @@ use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use quipu_client::Client;
 use quipu_client::access::Rule;
 use quipu_secure::{Credentials, Keyring, Stream, TlsFiles};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Endpoint;
@@ -54,6 +55,29 @@ impl Cluster {
                 .unwrap();
         }
         connection
+    }
+
+    /// Sends `METHOD PATH` to the first node. Returns the status, and the body if it has a length.
+    pub(crate) async fn http(
+        &self,
+        login: Option<&Credentials>,
+        call: &str,
+        body: &str,
+    ) -> (u16, String) {
+        let login = login.map(|it| format!("authorization: {}\r\n", it.to_header().expose()));
+        let (login, length) = (login.unwrap_or_default(), body.len());
+        let headers = format!("{login}content-type: application/json\r\ncontent-length: {length}");
+        let mut socket = BufReader::new(self.socket(&self.nodes[0].api).await);
+        socket
+            .write_all(format!("{call} HTTP/1.1\r\n{headers}\r\n\r\n{body}").as_bytes())
+            .await
+            .unwrap();
+        socket.flush().await.unwrap();
+        let (mut head, mut body) = (String::new(), String::new());
+        while socket.read_line(&mut head).await.unwrap() > 2 {}
+        let length = head.lines().find_map(|it| it.strip_prefix("content-length: ")?.parse().ok());
+        socket.take(length.unwrap_or(0)).read_to_string(&mut body).await.unwrap();
+        (head.split(' ').nth(1).unwrap().parse().unwrap(), body)
     }
 
     /// Calls the first node. Returns the first response message as text, or the error message.

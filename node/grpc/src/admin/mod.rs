@@ -87,6 +87,21 @@ impl Admin for AdminService {
         answer(inspect::inspect(&*authorize_describe(&request)?))
     }
 
+    async fn describe_traffic(
+        &self,
+        request: Request<v1::DescribeTrafficRequest>,
+    ) -> Result<Response<v1::DescribeTrafficResponse>, Status> {
+        let metrics = authorize_describe(&request)?.node_ctx.metrics.clone();
+        let (append_seconds, append_counts) = metrics.append.duration.buckets().unzip();
+        Ok(Response::new(v1::DescribeTrafficResponse {
+            appended_records: metrics.append.records.get(),
+            appended_bytes: metrics.append.bytes.get(),
+            read_bytes: metrics.fetch.bytes.total(),
+            append_seconds,
+            append_counts,
+        }))
+    }
+
     async fn describe_features(
         &self,
         request: Request<v1::DescribeFeaturesRequest>,

@@ -82,7 +82,10 @@ impl NodeConfig {
             bound.push(*listen);
             advertised.push((advertise_key, advertise));
         }
-        Ok(())
+        match self.api_listen.filter(|api| bound.iter().any(|other| collide(*other, *api))) {
+            Some(api) => invalid("api-listen", format!("{api} is served twice; take another port")),
+            None => Ok(()),
+        }
     }
 }
 
@@ -135,6 +138,7 @@ mod tests {
             ("--listen 127.0.0.1:1,0.0.0.0:2", "nobody can connect to 0.0.0.0:2"),
             ("--listen 127.0.0.1:1,127.0.0.1:0", "above 0"),
             ("--kafka-listen 127.0.0.1:1,127.0.0.1:9400", "served twice"),
+            ("--api-listen 127.0.0.1:9400", "served twice"),
             ("--listen 127.0.0.1:1,127.0.0.1:2 --advertise a:1,a:1", "only one listener"),
             ("--advertise a:1,a:2,a:3,a:4,a:5,a:6,a:7,a:8,a:9", "at most 8"),
         ] {

@@ -7,7 +7,7 @@ use tracing_subscriber::filter::{LevelFilter, ParseError};
 
 /// Crate names that may appear in a filter without a level, which enables all their events. Any
 /// other bare word is a typo: `EnvFilter` would treat it as a module name and log nothing.
-const CRATES: [&str; 22] = [
+const CRATES: [&str; 25] = [
     "axum",
     "h2",
     "hyper",
@@ -15,7 +15,9 @@ const CRATES: [&str; 22] = [
     "mio",
     "node",
     "node_core",
+    "node_gateway",
     "node_grpc",
+    "node_http",
     "node_kafka",
     "node_raft",
     "node_replica",
@@ -24,6 +26,7 @@ const CRATES: [&str; 22] = [
     "node_storage",
     "openraft",
     "quipu_batch",
+    "quipu_client",
     "quipu_proto",
     "quipud",
     "tokio",

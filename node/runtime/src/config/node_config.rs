@@ -40,6 +40,10 @@ pub struct NodeConfig {
     pub rack: Option<RackName>,
     /// The HTTP address for metrics and health; `None` disables it. Port 0 picks a free port.
     pub http_listen: Option<SocketAddr>,
+    /// Where the HTTP API and the console are served, if anywhere.
+    pub api_listen: Option<SocketAddr>,
+    /// The origins whose pages may call the HTTP API, and whose hosts it answers to; lower case.
+    pub api_origins: Vec<String>,
     /// The address for Kafka clients; `None` disables the Kafka protocol.
     pub kafka_listen: Option<SocketAddr>,
     /// The address that Kafka clients are told to connect to; defaults to `kafka_listen`.
@@ -133,6 +137,8 @@ impl Default for NodeConfig {
             replaces: None,
             rack: None,
             http_listen: None,
+            api_listen: None,
+            api_origins: Vec::new(),
             kafka_listen: None,
             kafka_advertise: None,
             more_listeners: MoreListeners::default(),

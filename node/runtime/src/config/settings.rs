@@ -10,7 +10,7 @@ use crate::config::node_config::{LogFormat, NodeConfig};
 use crate::config::values::{
     addresses, bytes, directory, file, integer, joined, listeners, log_format, log_level,
     milliseconds, number, optional_file, optional_listeners, optional_socket, optional_uuid,
-    parsed, rack, socket, string, whole_milliseconds,
+    origins, parsed, rack, socket, string, whole_milliseconds,
 };
 use crate::limits;
 
@@ -139,6 +139,25 @@ pub const SETTINGS: &[Setting] = &[
         },
         show: |config| {
             joined(config.kafka_advertise.as_ref(), &config.more_listeners.kafka_advertise)
+        },
+    },
+    Setting {
+        key: "api-listen",
+        placeholder: "IP:PORT",
+        help: "IP address and port for the HTTP API and the console, or `none`",
+        required: false,
+        set: |config, text| optional_socket(text).map(|api| config.api_listen = api),
+        show: |config| config.api_listen.map_or_else(|| string("none"), string),
+    },
+    Setting {
+        key: "api-origins",
+        placeholder: "URL,…",
+        help: "Other URLs of the HTTP API, and sites whose pages may call it, or `none`",
+        required: false,
+        set: |config, text| origins(text).map(|origins| config.api_origins = origins),
+        show: |config| match &config.api_origins[..] {
+            [] => string("none"),
+            origins => string(origins.join(",")),
         },
     },
     Setting {

@@ -131,6 +131,23 @@ pub(super) fn addresses(text: &str) -> Result<Vec<Address>, String> {
     Ok(addresses)
 }
 
+/// Parses origins into the form in which browsers send them.
+pub(super) fn origins(text: &str) -> Result<Vec<String>, String> {
+    let origin = |text: &str| {
+        let text = text.trim().trim_end_matches('/').to_ascii_lowercase();
+        let (scheme, host) = text.split_once("://")?;
+        let default_port = [("http", ":80"), ("https", ":443")].iter().find(|of| of.0 == scheme)?.1;
+        let host = host.strip_suffix(default_port).unwrap_or(host);
+        let is_host = host.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:[]".contains(c));
+        (is_host && !host.is_empty()).then(|| format!("{scheme}://{host}"))
+    };
+    if matches!(text.trim(), "" | "none") {
+        return Ok(Vec::new());
+    }
+    let origins: Option<_> = text.split(',').map(origin).collect();
+    origins.ok_or_else(|| "write URLs without a path, such as https://app.example.com".to_owned())
+}
+
 pub(super) fn directory(text: &str) -> Result<PathBuf, String> {
     if text.is_empty() {
         return Err("write the path of a directory".to_owned());

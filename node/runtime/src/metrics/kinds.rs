@@ -4,7 +4,8 @@
 //! event would miss that event.
 
 use std::fmt;
-use std::sync::atomic::AtomicU64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use prometheus_client::encoding::EncodeLabelSet;
@@ -24,7 +25,11 @@ pub struct GaugeMetric(Gauge<u64, AtomicU64>);
 
 /// A histogram of durations.
 #[derive(Debug, Clone)]
-pub struct Seconds(Histogram);
+pub struct Seconds {
+    histogram: Histogram,
+    /// The count of each bucket, which `Histogram` only exports as text.
+    counts: Arc<[AtomicU64; BUCKETS_SECONDS.len()]>,
+}
 
 /// A counter for each error code.
 #[derive(Debug, Clone)]
@@ -89,7 +94,16 @@ impl Drop for InFlight {
 impl Seconds {
     /// Counts one event that took `duration`.
     pub fn observe(&self, duration: Duration) {
-        self.0.observe(duration.as_secs_f64());
+        let seconds = duration.as_secs_f64();
+        self.histogram.observe(seconds);
+        let bucket = BUCKETS_SECONDS.partition_point(|bound| *bound < seconds);
+        self.counts[bucket.min(BUCKETS_SECONDS.len() - 1)].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Each bucket's upper bound and count. The last bucket also counts all longer durations.
+    pub fn buckets(&self) -> impl Iterator<Item = (f64, u64)> {
+        let counts = self.counts.iter().map(|count| count.load(Ordering::Relaxed));
+        BUCKETS_SECONDS.into_iter().zip(counts)
     }
 }
 
@@ -101,6 +115,11 @@ impl ByCode {
 }
 
 impl ByLevel {
+    /// The sum over all levels.
+    pub fn total(&self) -> u64 {
+        self.linearizable.get() + self.committed.get() + self.bounded.get()
+    }
+
     /// The counter of `level`.
     pub fn at(&self, level: Level) -> &CounterMetric {
         match level {
@@ -132,7 +151,9 @@ impl Registrar<'_> {
     }
 
     pub(super) fn seconds(&mut self, name: &str, help: &str) -> Seconds {
-        Seconds(self.register(name, help, Some(Unit::Seconds), Histogram::new(BUCKETS_SECONDS)))
+        let histogram =
+            self.register(name, help, Some(Unit::Seconds), Histogram::new(BUCKETS_SECONDS));
+        Seconds { histogram, counts: Arc::default() }
     }
 
     pub(super) fn by_code(&mut self, name: &str, help: &str) -> ByCode {

@@ -70,6 +70,9 @@ impl RequestContext {
 
     /// Logs in by password or token. `sent` is `None` if the credentials could not be parsed.
     pub async fn log_in(&self, sent: Option<Credentials>) -> Result<Arc<RequestContext>, ApiError> {
+        if let Some(forwarded) = sent.as_ref().and_then(|sent| self.log_in_forwarded(sent)) {
+            return forwarded.check_login().map(|()| forwarded);
+        }
         self.check_encrypted()
             .inspect_err(|_| self.record_limited("login", "without TLS", "failed"))?;
         match sent {

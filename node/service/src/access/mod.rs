@@ -1,6 +1,7 @@
 //! Authentication and authorization, shared by all protocols and evaluated anew for each request.
 //!
 //! - `login` authenticates, and `login_throttle` delays logins after failures.
+//! - `header_login` logs in by a request's headers; `forwarded` passes a login to another node.
 //! - `quotas` throttles callers, and `audit` writes the audit log.
 //! - `tables` reads and changes the access tables: users, tokens, rules (ACLs) and quotas.
 //! - `findings` reports security problems to the health check.
@@ -13,6 +14,8 @@
 mod audit;
 pub mod background;
 pub mod findings;
+mod forwarded;
+mod header_login;
 pub mod login;
 mod login_throttle;
 mod quotas;
@@ -30,6 +33,7 @@ use parking_lot::Mutex;
 use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
+pub use self::header_login::HeaderLogin;
 pub use self::quotas::Meter;
 use super::RequestContext;
 use super::error::{ApiError, Detail};

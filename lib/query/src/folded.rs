@@ -10,21 +10,21 @@ use quipu_client::{Aggregate, Client, ConsumedRecord, Repository, Snapshots};
 use quipu_event::{Event, EventError};
 use serde::Serialize;
 use serde_json::Value;
+use tokio::time::Instant;
 
-use crate::left_out::position;
-use crate::output::event::{EventSummary, cell};
+use crate::summary::{EventSummary, cell, position};
 
 /// Events after which a load stores a snapshot.
 const SNAPSHOT_EVERY: u64 = 100;
 
 /// The state that results from folding a sequence of events.
 #[derive(Clone)]
-pub(crate) struct Folded {
+pub struct Folded {
     fold: Arc<Fold>,
-    pub(crate) json: Value,
+    pub json: Value,
     /// Whether `last_event` is kept.
-    pub(crate) keeps_event: bool,
-    pub(crate) last_event: Option<EventSummary>,
+    pub keeps_event: bool,
+    pub last_event: Option<EventSummary>,
     /// The numbers of the rules that have applied to an event; `None` after a snapshot that lacks
     /// them.
     applied_rules: Option<BTreeSet<usize>>,
@@ -33,20 +33,43 @@ pub(crate) struct Folded {
     first_unreadable: Option<String>,
     /// An event could not be decoded, but may be later, so this state must not be stored.
     lacks_schema: bool,
+    limits: Option<FoldLimits>,
+    /// An upper bound on the values that were added since the state was last measured.
+    growth: usize,
+}
+
+/// What a node spends on a client's fold.
+#[derive(Debug, Clone, Copy)]
+pub struct FoldLimits {
+    /// The JSON values in a state, where 16 bytes of text count as one. Also the steps that the
+    /// rules may take for one event.
+    pub values_max: usize,
+    pub deadline: Instant,
+}
+
+/// Why an event was not applied.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ApplyError {
+    #[error(transparent)]
+    Rule(#[from] FoldError),
+    #[error("the state is too large for a node; `quipu state` has no limit")]
+    TooLarge,
+    #[error("the fold takes too long for a node; `quipu state` has no limit")]
+    TooSlow,
 }
 
 /// One field that differs. A side that lacks it is `None`.
 #[derive(Debug, Clone, PartialEq, Serialize)]
-pub(crate) struct Change<'a> {
+pub struct Change<'a> {
     /// The field names from the root to this field.
-    pub(crate) path: Vec<String>,
-    pub(crate) from: Option<&'a Value>,
-    pub(crate) to: Option<&'a Value>,
+    pub path: Vec<String>,
+    pub from: Option<&'a Value>,
+    pub to: Option<&'a Value>,
 }
 
 impl Folded {
     /// The state before the first event.
-    pub(crate) fn new(fold: Fold) -> Folded {
+    pub fn new(fold: Fold) -> Folded {
         Folded {
             fold: Arc::new(fold),
             json: Value::Null,
@@ -56,10 +79,16 @@ impl Folded {
             unreadable_count: 0,
             first_unreadable: None,
             lacks_schema: false,
+            limits: None,
+            growth: 0,
         }
     }
 
-    pub(crate) fn repository(
+    pub fn within(self, limits: FoldLimits) -> Folded {
+        Folded { limits: Some(limits), ..self }
+    }
+
+    pub fn repository(
         self,
         client: &Client,
         topic: &str,
@@ -76,7 +105,7 @@ impl Folded {
     }
 
     /// Describes the events and the rules that had no effect on the state.
-    pub(crate) fn warnings(&self) -> Vec<String> {
+    pub fn warnings(&self) -> Vec<String> {
         let unapplied = self.applied_rules.iter().flat_map(|applied| self.fold.unapplied(applied));
         let mut warnings = Vec::from_iter(unapplied.map(|rule| {
             let hint = if rule.contains("state.") { "; `+=` needs no first value" } else { "" };
@@ -91,12 +120,30 @@ impl Folded {
         }
         warnings
     }
+
+    /// The memory for the paths of changes: as much as the largest state takes.
+    pub(crate) fn path_bytes_max(&self) -> usize {
+        self.limits.map_or(usize::MAX, |limits| limits.values_max * size_of::<Value>())
+    }
+
+    /// Measures the state only after it may have grown by half its limit, to keep a fold linear.
+    fn check_limits(&mut self, growth: usize) -> Result<(), ApplyError> {
+        let Some(FoldLimits { values_max, deadline }) = self.limits else { return Ok(()) };
+        self.growth += growth;
+        if self.growth > values_max / 2 {
+            self.growth = 0;
+            if value_count(&self.json) > values_max {
+                return Err(ApplyError::TooLarge);
+            }
+        }
+        if Instant::now() < deadline { Ok(()) } else { Err(ApplyError::TooSlow) }
+    }
 }
 
 impl Aggregate for Folded {
-    type Error = FoldError;
+    type Error = ApplyError;
 
-    fn apply(&mut self, record: &ConsumedRecord) -> Result<(), FoldError> {
+    fn apply(&mut self, record: &ConsumedRecord) -> Result<(), ApplyError> {
         self.apply_event(record, &Event::new(record.partition, record.view()))
     }
 
@@ -104,12 +151,19 @@ impl Aggregate for Folded {
         true
     }
 
-    fn apply_event(&mut self, record: &ConsumedRecord, event: &Event<'_>) -> Result<(), FoldError> {
+    fn apply_event(
+        &mut self,
+        record: &ConsumedRecord,
+        event: &Event<'_>,
+    ) -> Result<(), ApplyError> {
         // The event's time decides whether it belongs to a moment, so an invalid one is reported.
         event.time_ms();
         let mut forgotten = BTreeSet::new();
         let applied = self.applied_rules.as_mut().unwrap_or(&mut forgotten);
-        let error = self.fold.apply(&mut self.json, event, applied)?;
+        let steps_max = self.limits.map_or(usize::MAX, |limits| limits.values_max);
+        let mut steps_left = steps_max;
+        let error = self.fold.apply_within(&mut self.json, event, applied, &mut steps_left)?;
+        self.check_limits(steps_max - steps_left + event.record.size_bytes())?;
         if let Some(error) = error.as_ref().or(event.error()) {
             self.unreadable_count += 1;
             self.lacks_schema |= matches!(event.error(), Some(EventError::Undecodable(_)));
@@ -133,8 +187,13 @@ impl Aggregate for Folded {
     }
 }
 
-/// The fields that differ, by their paths. A list counts as one value.
-pub(crate) fn changes<'a>(from: &'a Value, to: &'a Value) -> Vec<Change<'a>> {
+/// The fields that differ, by their paths. A list counts as one value. Each path repeats the names
+/// of the enclosing objects, so together they can be far larger than the states.
+pub(crate) fn changes<'a>(
+    from: &'a Value,
+    to: &'a Value,
+    mut bytes_left: usize,
+) -> Result<Vec<Change<'a>>, ApplyError> {
     let state = |value: &'a Value| Some(value).filter(|value| !value.is_null());
     let mut open = vec![Change { path: Vec::new(), from: state(from), to: state(to) }];
     let mut found = Vec::new();
@@ -149,10 +208,27 @@ pub(crate) fn changes<'a>(from: &'a Value, to: &'a Value) -> Vec<Change<'a>> {
         for name in names.into_iter().rev() {
             let [from, to] = [change.from, change.to].map(|side| side?.get(name));
             if from != to {
-                let path = change.path.iter().chain([name]).cloned().collect();
+                let path = Vec::from_iter(change.path.iter().chain([name]).cloned());
+                bytes_left =
+                    bytes_left.checked_sub(path_bytes(&path)).ok_or(ApplyError::TooLarge)?;
                 open.push(Change { path, from, to });
             }
         }
     }
-    found
+    Ok(found)
+}
+
+pub(crate) fn path_bytes(path: &[String]) -> usize {
+    size_of_val(path) + path.iter().map(String::len).sum::<usize>()
+}
+
+fn value_count(value: &Value) -> usize {
+    1 + match value {
+        Value::String(text) => text.len() / 16,
+        Value::Array(items) => items.iter().map(value_count).sum(),
+        Value::Object(fields) => {
+            fields.iter().map(|(name, value)| name.len() / 16 + value_count(value)).sum()
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    }
 }

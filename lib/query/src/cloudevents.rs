@@ -22,8 +22,7 @@ use quipu_event::{event_format, is_json_type, rfc3339_ms};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use crate::input::json_fields::JsonFields;
-use crate::input::json_values::on_one_line;
+use crate::json::{JsonFields, on_one_line};
 
 const ATTRIBUTE_PREFIX: &str = "ce_";
 const CONTENT_TYPE: &str = "content-type";
@@ -38,18 +37,18 @@ const REQUIRED: [&str; 4] = ["specversion", "id", "source", "type"];
 
 /// An event as the parts of a record.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct EventRecord {
+pub struct EventRecord {
     /// `None` where the event has no data.
-    pub(crate) value: Option<Bytes>,
+    pub value: Option<Bytes>,
     /// In the order of the object's keys.
-    pub(crate) headers: Vec<Header>,
+    pub headers: Vec<Header>,
     /// From `time`, milliseconds since 1970.
-    pub(crate) timestamp_ms: Option<i64>,
+    pub timestamp_ms: Option<i64>,
 }
 
 /// A JSON object or a record is not a valid CloudEvent.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct EventError(String);
+pub struct EventError(String);
 
 impl fmt::Display for EventError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -64,14 +63,14 @@ fn invalid<T>(why: impl Into<String>) -> Result<T, EventError> {
 }
 
 /// Whether this header name is reserved for the encoding of events.
-pub(crate) fn is_reserved_header(name: &[u8]) -> bool {
+pub fn is_reserved_header(name: &[u8]) -> bool {
     [ATTRIBUTE_PREFIX, CONTENT_TYPE, JSON_ATTRIBUTES, NULL_MEMBERS, DATA_FORM].iter().any(|own| {
         name == own.as_bytes() || (own.ends_with('_') && name.starts_with(own.as_bytes()))
     })
 }
 
 /// Converts one CloudEvents JSON object to a record.
-pub(crate) fn record_of_line(line: &[u8]) -> Result<EventRecord, EventError> {
+pub fn record_of_line(line: &[u8]) -> Result<EventRecord, EventError> {
     let fields = JsonFields::read(line).map_err(EventError)?;
     check_required(&fields)?;
     let content_type = match fields.get("datacontenttype") {
@@ -132,10 +131,7 @@ pub(crate) fn record_of_line(line: &[u8]) -> Result<EventRecord, EventError> {
 }
 
 /// Converts a record to a CloudEvents JSON object on one line, without a line feed.
-pub(crate) fn line_of_record(
-    headers: &[Header],
-    value: Option<&[u8]>,
-) -> Result<String, EventError> {
+pub fn line_of_record(headers: &[Header], value: Option<&[u8]>) -> Result<String, EventError> {
     let mut attributes: Vec<(&str, &str)> = Vec::new();
     let mut json_attributes = "";
     let mut null_members = "";
@@ -416,18 +412,6 @@ mod tests {
     #[test]
     fn an_event_comes_back_as_it_was_written() {
         assert_eq!(round_trip(DEPARTED), DEPARTED);
-    }
-
-    #[test]
-    fn every_flights_event_comes_back_equal_to_its_line() {
-        let flights = include_bytes!("../data/flights.ndjson.zst");
-        let lines = String::from_utf8(zstd::decode_all(&flights[..]).unwrap()).unwrap();
-        let mut count = 0;
-        for line in lines.lines() {
-            assert_eq!(round_trip(line), line);
-            count += 1;
-        }
-        assert_eq!(count, 12_134);
     }
 
     #[test]

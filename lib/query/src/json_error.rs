@@ -5,7 +5,7 @@
 const SHOWN_BYTES: usize = 16;
 
 /// The error's text, with the column but without the line.
-pub(crate) fn text(error: &serde_json::Error) -> String {
+pub fn text(error: &serde_json::Error) -> String {
     let text = error.to_string();
     match text.rsplit_once(" at line ") {
         Some((what, _)) => format!("{what} at column {}", error.column()),
@@ -14,7 +14,7 @@ pub(crate) fn text(error: &serde_json::Error) -> String {
 }
 
 /// Like [`text`], followed by an excerpt of `line` at the error.
-pub(crate) fn text_in(error: &serde_json::Error, line: &[u8]) -> String {
+pub fn text_in(error: &serde_json::Error, line: &[u8]) -> String {
     let text = text(error);
     // For most errors, the column is the 1-based position of the offending byte.
     let from = error.column().saturating_sub(1).min(line.len());

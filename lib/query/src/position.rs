@@ -8,18 +8,19 @@ use std::fmt;
 use jiff::civil;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
+use quipu_client::{Moment, Offsets, Position as Lookup};
 
 /// The position syntax, for help texts and errors.
-pub(crate) const GRAMMAR: &str = "earliest, latest, an offset (17), -5 for 5 records before the \
+pub const GRAMMAR: &str = "earliest, latest, an offset (17), -5 for 5 records before the \
     end, @TIME for the first record received from then on, or event@TIME for its timestamp; TIME \
     is RFC 3339, a date, milliseconds since 1970, or relative (-1h)";
 
 /// Numbers below this are too short for milliseconds since 1970 and more likely a year.
-pub(crate) const EPOCH_MS_MIN: i64 = 10_000_000_000;
+const EPOCH_MS_MIN: i64 = 10_000_000_000;
 
 /// A position in a partition, not yet resolved to an offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Position {
+pub enum Position {
     /// The log start offset.
     Earliest,
     /// The high watermark at the time of the lookup.
@@ -35,7 +36,7 @@ pub(crate) enum Position {
 
 /// A position is malformed. The message gives the expected syntax.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct PositionError(String);
+pub struct PositionError(String);
 
 impl fmt::Display for PositionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -47,7 +48,7 @@ impl std::error::Error for PositionError {}
 
 impl Position {
     /// Reads a position. `now` is what relative times count from.
-    pub(crate) fn parse(text: &str, now: Timestamp) -> Result<Position, PositionError> {
+    pub fn parse(text: &str, now: Timestamp) -> Result<Position, PositionError> {
         match text {
             "earliest" => return Ok(Position::Earliest),
             "latest" => return Ok(Position::Latest),
@@ -69,6 +70,29 @@ impl Position {
         }
         Err(PositionError(format!("`{text}` is not a position; expected {GRAMMAR}")))
     }
+
+    /// What to ask the partition's leader before [`Position::offset`].
+    pub fn lookup(self) -> Lookup {
+        match self {
+            Position::Earliest => Lookup::Earliest,
+            Position::Latest | Position::Offset(_) | Position::BeforeEnd(_) => Lookup::Latest,
+            Position::EntryTime(time) => {
+                Lookup::EntryTime(u64::try_from(time.as_millisecond()).unwrap_or(0))
+            }
+            Position::EventTime(time) => Lookup::EventTime(time.as_millisecond()),
+        }
+    }
+
+    /// The offset, given the answer to the lookup. An explicit one may be outside the partition.
+    pub fn offset(self, found: Offsets) -> u64 {
+        match self {
+            Position::Offset(offset) => offset,
+            Position::BeforeEnd(count) => {
+                found.high_watermark.saturating_sub(count).max(found.log_start_offset)
+            }
+            _ => found.offset,
+        }
+    }
 }
 
 impl fmt::Display for Position {
@@ -85,8 +109,24 @@ impl fmt::Display for Position {
 }
 
 /// Parses a position relative to the current time, as a clap value parser.
-pub(crate) fn parse_now(text: &str) -> Result<Position, PositionError> {
+pub fn parse_now(text: &str) -> Result<Position, PositionError> {
     Position::parse(text, Timestamp::now())
+}
+
+/// Parses a version of a key, or a time.
+pub fn parse_moment(text: &str, now: Timestamp) -> Result<Moment, PositionError> {
+    match text.parse() {
+        Ok(version) if version < EPOCH_MS_MIN.unsigned_abs() => Ok(Moment::Version(version)),
+        _ => parse_moment_in_time(text, now),
+    }
+}
+
+/// Parses a time. `now` includes every event, also those with a time in the future.
+pub fn parse_moment_in_time(text: &str, now: Timestamp) -> Result<Moment, PositionError> {
+    match text.trim_start_matches('@') {
+        "now" => Ok(Moment::Now),
+        time => Ok(Moment::Time(parse_time(time, now)?.as_millisecond())),
+    }
 }
 
 fn is_number(text: &str) -> bool {
@@ -98,7 +138,7 @@ fn parse_number(text: &str) -> Result<u64, PositionError> {
 }
 
 /// Parses a time. One without a zone is UTC, so that a script means the same on every machine.
-pub(crate) fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, PositionError> {
+fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, PositionError> {
     let invalid = |why: String| PositionError(format!("`{text}` is not a time: {why}"));
     if is_number(text) {
         let ms: i64 = text.parse().map_err(|_| invalid("too large".to_owned()))?;

@@ -1,0 +1,39 @@
+//! Decodes records for callers that know nothing of formats, paths and schemas.
+
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use quipu_client::ConsumedRecord;
+use quipu_event::EventError;
+
+use crate::error::Converted as _;
+use crate::session::Session;
+use node_service::ApiResult;
+
+/// A record in CloudEvents' binary mode, whatever format it was appended in.
+pub struct Event {
+    /// Its timestamp is the event's time.
+    pub record: ConsumedRecord,
+    /// Why its data is not decoded, or its time is that of the record.
+    pub error: Option<EventError>,
+    /// In a trace, the index of its cause.
+    pub cause: Option<usize>,
+}
+
+impl Session {
+    pub fn decode(&self, records: Vec<ConsumedRecord>) -> BoxFuture<'_, ApiResult<Vec<Event>>> {
+        Box::pin(async move {
+            let mut events = Vec::with_capacity(records.len());
+            let runs = Vec::from_iter(records.chunk_by(|one, next| one.topic == next.topic));
+            for run in runs {
+                let reader =
+                    self.client.event_reader(&run[0].topic, run).boxed().await.converted()?;
+                events.extend(run.iter().map(|record| {
+                    let event = reader.event(record);
+                    let record = record.in_binary_mode(&event);
+                    Event { record, error: event.error().cloned(), cause: None }
+                }));
+            }
+            Ok(events)
+        })
+    }
+}

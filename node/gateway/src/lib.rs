@@ -1,0 +1,29 @@
+//! The calls that any node answers, wherever the partitions are (docs/adr/0015-the-gateway.md).
+//!
+//! The gateway calls the leaders through the client library, with its caller's login. So the
+//! service layer of the executing node applies every rule, as it does for any client.
+//!
+//! - `session`: the node's client, and one request's use of it; `error` converts its errors.
+//! - `append`: places records in partitions, and makes retries safe.
+//! - `reader`: reads many partitions from a `cursor`; `watermarks` wakes readers that wait.
+//! - `member`: consumes in a group, without state on this node.
+//! - `queries`: get, trace, state, history and diff; `event` decodes what they return.
+
+mod append;
+mod cursor;
+mod error;
+mod event;
+mod member;
+mod queries;
+mod reader;
+mod session;
+mod watermarks;
+
+pub use append::{Append, Appended, IdempotencyKey, Placed};
+pub use cursor::Cursor;
+pub use error::IntoApiError;
+pub use event::Event;
+pub use member::{Poll, Polled};
+pub use queries::{FoldResult, Found, History, KeyFold, Revision, Search, SearchKind};
+pub use reader::{Page, Read, Reader};
+pub use session::{Gateway, Session, Topic, concurrently};

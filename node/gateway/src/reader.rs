@@ -1,0 +1,310 @@
+//! Reads the partitions of a topic page by page, through a filter, and waits for new records.
+//!
+//! Invariant: the cursor passes a record only if a page has returned it or the filter has left it
+//! out. So a caller can continue from the cursor on any node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _, stream};
+use parking_lot::Mutex;
+use quipu_client::{ConsumedRecord, ErrorCode, FetchOptions, Fetched};
+use quipu_query::position::Position;
+use tokio::sync::{SemaphorePermit, watch};
+use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+
+use crate::cursor::Cursor;
+use crate::error::Converted as _;
+use crate::event::Event;
+use crate::session::{Session, Topic, concurrently};
+use node_runtime::{env, limits};
+use node_service::ApiResult;
+use node_service::access::{Meter, Operation};
+use node_service::error::ApiError;
+
+/// The assumed size of an event, from which a fetch's size follows.
+const EVENT_BYTES: usize = 1 << 10;
+
+pub struct Read {
+    pub topic: String,
+    /// `None` reads all, also those that are added later.
+    pub partitions: Option<BTreeSet<u32>>,
+    pub filter: Option<String>,
+    /// Where to start without a cursor.
+    pub from: Position,
+    pub cursor: Option<Cursor>,
+}
+
+pub struct Reader {
+    session: Session,
+    topic: Topic,
+    filter: String,
+    reads_all: bool,
+    pub cursor: Cursor,
+    /// The partitions that may have records after the cursor.
+    behind: BTreeSet<u32>,
+    watermarks: BTreeMap<u32, watch::Receiver<u64>>,
+    left_out: Arc<Mutex<LeftOut>>,
+}
+
+/// The events for which the filter had no result, since the last page.
+#[derive(Default)]
+struct LeftOut {
+    warnings: BTreeMap<u32, String>,
+    undecided_count: u64,
+}
+
+#[derive(Default)]
+pub struct Page {
+    /// In the order of each partition, and between partitions roughly by timestamp.
+    pub events: Vec<Event>,
+    /// Whether a partition had records after the cursor.
+    pub has_more: bool,
+    /// Events that the filter could not read.
+    pub warnings: Vec<String>,
+    /// Events that lack a field that the filter names.
+    pub undecided_count: u64,
+}
+
+impl Session {
+    pub fn reader(&self, read: Read) -> BoxFuture<'_, ApiResult<Reader>> {
+        Box::pin(async move {
+            let topic = self.topic(Operation::Read, &read.topic).await?;
+            let reads_all = read.partitions.is_none();
+            let partitions =
+                read.partitions.unwrap_or_else(|| (0..topic.partition_count()).collect());
+            let (count, most) = (partitions.len(), limits::CURSOR_PARTITIONS_MAX);
+            if count > most {
+                return Err(ApiError::invalid(format!(
+                    "a read covers at most {most} partitions, not {count}; use partitions=0-99"
+                )));
+            }
+            let offsets = match read.cursor {
+                None => self.offsets_at(&topic, partitions, read.from).await?,
+                Some(cursor) => {
+                    check_topic(&cursor, &topic)?;
+                    // A partition that the cursor lacks was added since.
+                    let offset = |partition| cursor.offsets.get(&partition).copied().unwrap_or(0);
+                    partitions.into_iter().map(|partition| (partition, offset(partition))).collect()
+                }
+            };
+            Ok(Reader { reads_all, ..Reader::new(self, topic, offsets, read.filter) })
+        })
+    }
+
+    /// Resolves a position in each of these partitions.
+    pub async fn offsets_at(
+        &self,
+        topic: &Topic,
+        partitions: BTreeSet<u32>,
+        position: Position,
+    ) -> ApiResult<BTreeMap<u32, u64>> {
+        let _permits = admit(self, topic).await?;
+        let offsets = concurrently(partitions, |partition| async move {
+            let found = self.client.list_offsets(topic.name(), partition, position.lookup());
+            let found = found.await.converted()?;
+            let (start, end) = (found.log_start_offset, found.high_watermark);
+            match position.offset(found) {
+                offset if (start..=end).contains(&offset) => Ok((partition, offset)),
+                offset => Err(ApiError::new(
+                    ErrorCode::OffsetOutOfRange,
+                    format!("partition {partition}: offset {offset} is outside {start}..={end}"),
+                )),
+            }
+        });
+        offsets.await.map(BTreeMap::from_iter)
+    }
+}
+
+impl Reader {
+    pub(crate) fn new(
+        session: &Session,
+        topic: Topic,
+        offsets: BTreeMap<u32, u64>,
+        filter: Option<String>,
+    ) -> Reader {
+        let left_out: Arc<Mutex<LeftOut>> = Arc::default();
+        let reported = left_out.clone();
+        session.client.on_left_out(move |left_out| {
+            reported.lock().undecided_count += left_out.undecided_count;
+            let Some((offset, reason)) = &left_out.first_unreadable else { return };
+            let (count, partition) = (left_out.unreadable_count, left_out.partition);
+            reported.lock().warnings.entry(partition).or_insert(format!(
+                "the filter can't read at least {count} events of partition {partition}, such as \
+                 offset {offset}: {reason}"
+            ));
+        });
+        Reader {
+            session: session.clone(),
+            // With a filter, the leader limits the size of the records, not of compressed batches.
+            filter: filter.unwrap_or_else(|| "true".to_owned()),
+            reads_all: false,
+            behind: offsets.keys().copied().collect(),
+            cursor: Cursor { first_group: topic.record().partitions[0].0, offsets },
+            topic,
+            watermarks: BTreeMap::new(),
+            left_out,
+        }
+    }
+
+    /// Returns up to `limit` events, after waiting up to `wait` for the first. Discard the reader
+    /// if this fails or is cancelled.
+    pub fn next_page(&mut self, limit: usize, wait: Duration) -> BoxFuture<'_, ApiResult<Page>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + wait;
+            loop {
+                self.refresh().boxed().await?;
+                let records = self.fetch_page(limit).boxed().await?;
+                if !wait.is_zero() {
+                    self.watch();
+                }
+                if !records.is_empty() || Instant::now() >= deadline {
+                    let events = self.session.decode(records).await?;
+                    let LeftOut { warnings, undecided_count } =
+                        std::mem::take(&mut *self.left_out.lock());
+                    let (has_more, warnings) =
+                        (!self.behind.is_empty(), warnings.into_values().collect());
+                    return Ok(Page { events, has_more, warnings, undecided_count });
+                }
+                if self.behind.is_empty() {
+                    self.wait_for_records(deadline).await;
+                }
+            }
+        })
+    }
+
+    /// Notices a revoked permission, a deleted topic, new partitions and new records.
+    async fn refresh(&mut self) -> ApiResult<()> {
+        self.topic = self.session.topic(Operation::Read, self.topic.name()).await?;
+        check_topic(&self.cursor, &self.topic)?;
+        let offsets = &mut self.cursor.offsets;
+        if self.reads_all {
+            for added in (0..self.topic.partition_count()).skip(offsets.len()) {
+                offsets.insert(added, 0);
+                self.behind.insert(added);
+            }
+        }
+        self.watermarks.retain(|partition, watermark| {
+            let is_open = watermark.has_changed().is_ok();
+            if !is_open || *watermark.borrow() > offsets[partition] {
+                self.behind.insert(*partition);
+            }
+            is_open
+        });
+        Ok(())
+    }
+
+    /// Watches the partitions that were read to their end, also while others are still behind.
+    fn watch(&mut self) {
+        let Reader { session, topic, cursor, behind, watermarks, .. } = self;
+        for (&partition, &offset) in cursor.offsets.range(..topic.partition_count()) {
+            if !behind.contains(&partition) {
+                let watch = || session.gateway.watermarks.watch(session, topic, partition, offset);
+                watermarks.entry(partition).or_insert_with(watch);
+            }
+        }
+    }
+
+    async fn wait_for_records(&mut self, deadline: Instant) {
+        let mut changes = FuturesUnordered::new();
+        for (partition, watermark) in &mut self.watermarks {
+            let offset = self.cursor.offsets[partition];
+            changes.push(async move { watermark.wait_for(|end| *end > offset).await.is_ok() });
+        }
+        if timeout_at(deadline, changes.next()).await == Ok(None) {
+            sleep_until(deadline).await;
+        }
+    }
+
+    async fn fetch_page(&mut self, limit: usize) -> ApiResult<Vec<ConsumedRecord>> {
+        if self.behind.is_empty() {
+            return Ok(Vec::new());
+        }
+        let Reader { session, topic, filter, cursor, behind, .. } = self;
+        let _permits = admit(session, topic).await?;
+        let deadline = Instant::now() + limits::PAGE_FILLED_WITHIN;
+        let (mut records, mut bytes) = (Vec::new(), 0);
+        'page: while !behind.is_empty() && records.len() < limit && Instant::now() < deadline {
+            let mut round = Vec::from_iter(behind.iter().map(|at| (*at, cursor.offsets[at])));
+            // A full page ends a round early, so no partition may always come last.
+            round.rotate_left(usize::try_from(env::random_u64()).unwrap_or(0) % behind.len());
+            let event_bytes = usize::checked_div(bytes, records.len()).unwrap_or(EVENT_BYTES);
+            let wanted = ((limit - records.len()) * event_bytes).min(limits::PAGE_BYTES_MAX);
+            let share = wanted.div_ceil(round.len());
+            let fetches = stream::iter(round).map(|at| fetch(session, topic, filter, at, share));
+            let mut fetches = fetches.buffered(limits::GATEWAY_CALLS_AT_ONCE);
+            while let Some((partition, fetched)) = fetches.next().await.transpose()? {
+                cursor.offsets.insert(partition, fetched.next_offset);
+                if fetched.next_offset >= fetched.high_watermark {
+                    behind.remove(&partition);
+                }
+                bytes += fetched.records.iter().map(|it| it.view().size_bytes()).sum::<usize>();
+                records.extend(fetched.records);
+                if bytes >= limits::PAGE_BYTES_MAX {
+                    break 'page;
+                }
+            }
+        }
+        let mut records = merged(records);
+        for surplus in records.drain(limit.min(records.len())..).rev() {
+            cursor.offsets.insert(surplus.partition, surplus.offset);
+            behind.insert(surplus.partition);
+        }
+        Ok(records)
+    }
+}
+
+/// Waits until a request may call many partitions.
+async fn admit<'a>(session: &'a Session, topic: &'a Topic) -> ApiResult<[SemaphorePermit<'a>; 2]> {
+    // BEFORE the permits, so that a throttled caller delays no other.
+    session.ctx.throttle(Meter::BytesOut, 0).await?;
+    let permits = async { [topic.pages.acquire().await, session.gateway.pages.acquire().await] };
+    match timeout(limits::GATEWAY_RETRY_FOR, permits).await {
+        Ok([Ok(of_topic), Ok(of_node)]) => Ok([of_topic, of_node]),
+        _ => Err(ApiError::overloaded("too many reads wait on this node")),
+    }
+}
+
+async fn fetch(
+    session: &Session,
+    topic: &Topic,
+    filter: &str,
+    (partition, offset): (u32, u64),
+    bytes: usize,
+) -> ApiResult<(u32, Fetched)> {
+    let max_bytes = u32::try_from(bytes.max(EVENT_BYTES)).unwrap_or(u32::MAX);
+    let options = FetchOptions { max_bytes, ..FetchOptions::default() };
+    let fetched = session.client.fetch_where((topic.name(), partition), offset, filter, options);
+    match fetched.await.converted() {
+        Err(error) if error.code == ErrorCode::OffsetOutOfRange => {
+            Err(ApiError { message: format!("partition {partition}: {}", error.message), ..error })
+        }
+        fetched => Ok((partition, fetched?)),
+    }
+}
+
+/// Sorts by timestamp as far as the order within each partition allows.
+fn merged(records: Vec<ConsumedRecord>) -> Vec<ConsumedRecord> {
+    let mut latest = BTreeMap::new();
+    let mut timed = Vec::from_iter(records.into_iter().map(|record| {
+        let latest = latest.entry(record.partition).or_insert(i64::MIN);
+        *latest = record.timestamp_ms.max(*latest);
+        (*latest, record)
+    }));
+    timed.sort_by_key(|(time, record)| (*time, record.partition));
+    timed.into_iter().map(|(_, record)| record).collect()
+}
+
+fn check_topic(cursor: &Cursor, topic: &Topic) -> ApiResult<()> {
+    if cursor.first_group == topic.record().partitions[0].0 {
+        return Ok(());
+    }
+    let message = format!(
+        "the cursor is of another topic, or {} was deleted and created again",
+        topic.name()
+    );
+    Err(ApiError::new(ErrorCode::OffsetOutOfRange, message))
+}

@@ -1,0 +1,23 @@
+//! The node's HTTP API and its console (docs/http.md). It converts between JSON and the types of
+//! `node_gateway`, which calls the leaders; the rules are those of `node_service`.
+//!
+//! A request passes through these modules in order:
+//!
+//! - `server`: connections. `browser` refuses the requests of other sites.
+//! - `console` and `openapi` answer without a login; they have no data of the cluster.
+//! - `admission`: the login, the limit on concurrent calls, and the memory of bodies.
+//! - `routes`: the calls. They use `extract` for parameters, `incoming` and `outgoing` for events,
+//!   and `problem` for errors.
+
+mod admission;
+mod browser;
+mod console;
+mod extract;
+mod incoming;
+mod openapi;
+mod outgoing;
+mod problem;
+mod routes;
+mod server;
+
+pub use server::serve;

@@ -1,0 +1,160 @@
+//! An event as every call returns it. JSON data keeps its text, so no number is rounded.
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use jiff::Timestamp;
+use quipu_batch::names;
+use quipu_event::rfc3339_ms;
+use quipu_query::json::{depth, on_one_line};
+use serde::Serialize;
+use serde_json::value::RawValue;
+use utoipa::ToSchema;
+
+use node_runtime::env::in_place;
+use node_runtime::limits;
+
+/// Deeper data is returned as text. It would make many parsers fail on its whole page.
+const DATA_DEPTH_MAX: usize = 120;
+
+/// An event, whatever client and format it was appended with.
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Event {
+    topic: String,
+    pub(crate) partition: u32,
+    pub(crate) offset: u64,
+    #[serde(flatten)]
+    key: Key,
+    /// The key's version after this event. Only reads by key have it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) version: Option<u64>,
+    id: Option<String>,
+    source: Option<String>,
+    r#type: Option<String>,
+    subject: Option<String>,
+    /// The event's own time, or else its record's timestamp (RFC 3339).
+    time: Option<String>,
+    causationid: Option<String>,
+    correlationid: Option<String>,
+    /// In a trace, the index of the event's cause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cause: Option<usize>,
+    /// JSON as it was appended or decoded by its schema; other text as a string.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Value>)]
+    data: Option<Box<RawValue>>,
+    /// Instead of `data`, for bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    data_base64: Option<String>,
+    /// The record's other headers; `ce_NAME` is an extension. Of repeated ones, the last.
+    headers: BTreeMap<String, Option<String>>,
+    /// The headers whose values are not UTF-8.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    headers_base64: BTreeMap<String, String>,
+    /// The earlier values of the repeated ones in `headers`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    headers_repeated: BTreeMap<String, Vec<Option<String>>>,
+    /// Why the event's data or time could not be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(crate) struct Key {
+    key: Option<String>,
+    /// Instead of `key`, if that is not UTF-8.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+}
+
+impl Key {
+    pub(crate) fn of(bytes: Option<&[u8]>) -> Key {
+        let key = text(bytes);
+        Key { key_base64: bytes.filter(|_| key.is_none()).map(|it| BASE64.encode(it)), key }
+    }
+}
+
+/// Converts a large page off the threads of Raft.
+pub(crate) fn events(events: &[node_gateway::Event]) -> Vec<Event> {
+    let convert = || events.iter().map(Event::of).collect();
+    let bytes: usize = events.iter().map(|event| event.record.view().size_bytes()).sum();
+    if bytes > limits::LARGE_REQUEST_BYTES { in_place(convert) } else { convert() }
+}
+
+impl Event {
+    fn of(node_gateway::Event { record, error, cause }: &node_gateway::Event) -> Event {
+        let (mut headers, mut headers_base64) = (BTreeMap::new(), BTreeMap::new());
+        let mut headers_repeated: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for header in &record.headers {
+            let name = String::from_utf8_lossy(&header.name).into_owned();
+            match (text(header.value.as_deref()), &header.value) {
+                (None, Some(bytes)) => headers_base64.extend([(name, BASE64.encode(bytes))]),
+                (text, _) => {
+                    if let Some(earlier) = headers.insert(name.clone(), text) {
+                        headers_repeated.entry(name).or_default().push(earlier);
+                    }
+                }
+            }
+        }
+        let mut take = |name: &str| headers.remove(name).flatten();
+        for own in ["ce_specversion", "quipu_ce_json", "quipu_ce_null"] {
+            take(own);
+        }
+        let time = take("ce_time").filter(|time| rfc3339_ms(time).is_some());
+        let timestamp = || Some(Timestamp::from_millisecond(record.timestamp_ms).ok()?.to_string());
+        let form = take("quipu_ce_data");
+        let value = record.value.as_deref();
+        let mut data =
+            value.and_then(|value| json_of(value, form.as_deref(), record.header("content-type")));
+        let mut error = error.as_ref().map(ToString::to_string);
+        if let Some(deep) = data.take_if(|json| depth(json.get().as_bytes()) > DATA_DEPTH_MAX) {
+            data = serde_json::value::to_raw_value(deep.get()).ok();
+            error = Some(format!("its data has more than {DATA_DEPTH_MAX} levels, so it is text"));
+        }
+        let links = record.envelope();
+        Event {
+            topic: record.topic.clone(),
+            partition: record.partition,
+            offset: record.offset,
+            key: Key::of(record.key.as_deref()),
+            version: None,
+            id: take(names::ID),
+            source: take(names::SOURCE),
+            r#type: take(names::TYPE),
+            subject: take(names::SUBJECT),
+            time: time.or_else(timestamp),
+            causationid: take(names::CAUSE).or_else(|| text(links.cause)),
+            correlationid: take(names::CORRELATION).or_else(|| text(links.correlation)),
+            cause: *cause,
+            data_base64: value.filter(|_| data.is_none()).map(|value| BASE64.encode(value)),
+            data,
+            headers,
+            headers_base64,
+            headers_repeated,
+            error,
+        }
+    }
+}
+
+/// Returns `None` for bytes. `form` is what `quipu_query::cloudevents` has noted of the data.
+fn json_of(value: &[u8], form: Option<&str>, content_type: Option<&[u8]>) -> Option<Box<RawValue>> {
+    let has_type = |prefix: &[u8]| content_type.is_some_and(|text| text.starts_with(prefix));
+    if form == Some("base64") || has_type(b"application/octet-stream") {
+        return None;
+    }
+    let text = str::from_utf8(value).ok()?;
+    let is_text = form == Some("text") || has_type(b"text/plain");
+    match serde_json::from_str::<&RawValue>(text).ok().filter(|_| !is_text) {
+        // A line break would end a server-sent event.
+        Some(_) if value.contains(&b'\n') || value.contains(&b'\r') => {
+            serde_json::from_slice(&on_one_line(value)).ok()
+        }
+        Some(json) => Some(json.to_owned()),
+        None => serde_json::value::to_raw_value(text).ok(),
+    }
+}
+
+fn text(bytes: Option<&[u8]>) -> Option<String> {
+    str::from_utf8(bytes?).ok().map(str::to_owned)
+}

@@ -1,0 +1,46 @@
+//! The calls, with a module for each resource. Their doc comments become the OpenAPI document, and
+//! a call can only be added together with its description.
+
+#![allow(unused_qualifications, reason = "in the code that `utoipa::path` generates")]
+
+mod access;
+mod append;
+mod cluster;
+mod consume;
+mod groups;
+mod keys;
+mod read;
+mod search;
+mod state;
+mod topics;
+
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+type Caller = axum::Extension<node_gateway::Session>;
+
+pub(crate) fn all() -> OpenApiRouter {
+    OpenApiRouter::new()
+        .routes(routes!(append::append, read::read))
+        .routes(routes!(read::follow))
+        .routes(routes!(keys::list_keys))
+        .routes(routes!(append::append_to_key, keys::read_key))
+        .routes(routes!(state::state))
+        .routes(routes!(state::history))
+        .routes(routes!(state::diff))
+        .routes(routes!(search::get))
+        .routes(routes!(search::trace))
+        .routes(routes!(consume::poll))
+        .routes(routes!(consume::commit))
+        .routes(routes!(consume::leave))
+        .routes(routes!(groups::list_groups))
+        .routes(routes!(groups::describe_group, groups::delete_group))
+        .routes(routes!(groups::seek))
+        .routes(routes!(topics::list_topics, topics::create_topic))
+        .routes(routes!(topics::describe_topic, topics::alter_topic, topics::delete_topic))
+        .routes(routes!(topics::list_partitions))
+        .routes(routes!(cluster::health))
+        .routes(routes!(cluster::list_nodes))
+        .routes(routes!(cluster::traffic))
+        .routes(routes!(access::describe_access))
+}

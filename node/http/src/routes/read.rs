@@ -1,0 +1,175 @@
+//! Reads a topic in pages, or as server-sent events.
+
+use std::convert::Infallible;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::body::Body;
+use axum::http::HeaderMap;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use utoipa::{IntoParams, ToSchema};
+
+use super::Caller;
+use crate::admission::Memory;
+use crate::extract::{self, Json, Path, Query, TopicPath};
+use crate::outgoing::{self, Event};
+use crate::problem::{self, Problem, Reply};
+use node_gateway::{Read, Reader, Session};
+use node_runtime::limits;
+use node_service::access::Operation;
+use node_service::{ApiResult, Permit};
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReadQuery {
+    /// A filter in CEL, such as `type == "order.paid" && data.amount > 100`.
+    r#where: Option<String>,
+    /// Where to start in each partition: `earliest` (the default), `latest`, an offset, `-5`,
+    /// `@TIME` by arrival, or `event@TIME` by timestamp.
+    from: Option<String>,
+    /// Continues an earlier read with the same parameters, and then replaces `from`.
+    cursor: Option<String>,
+    /// Such as `0-9,17`. Default: all.
+    partitions: Option<String>,
+    /// Only for pages.
+    #[param(minimum = 1, maximum = 10_000)]
+    limit: Option<u32>,
+    /// Only for pages: how long to wait for the first event, up to 30 s.
+    wait_ms: Option<u32>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct EventPage {
+    /// In order within each partition.
+    events: Vec<Event>,
+    cursor: String,
+    /// The end is not reached. With a filter, this can be so for an empty page.
+    more: bool,
+    /// Events that the filter could not read.
+    warnings: Vec<String>,
+}
+
+/// The state of a stream of server-sent events.
+struct Follower {
+    session: Session,
+    reader: Reader,
+    memory: Memory,
+    _permit: Permit,
+}
+
+/// Read a page of events.
+#[utoipa::path(get, path = "/v1/topics/{topic}/events", tag = "events",
+    params(TopicPath, ReadQuery), responses((status = 200, body = EventPage)))]
+pub(super) async fn read(
+    session: Caller,
+    Path(path): Path<TopicPath>,
+    Query(query): Query<ReadQuery>,
+) -> Reply<Json<EventPage>> {
+    let (limit, wait) = (extract::limit(query.limit)?, extract::wait(query.wait_ms));
+    let is_first = query.cursor.is_none();
+    let mut reader = reader(&session, path.topic, query).await?;
+    let mut page = session.ctx.unless_stopped(reader.next_page(limit as usize, wait)).await?;
+    // A missing field is usual in a topic of many types, but may be misspelt if nothing matches.
+    if is_first && page.events.is_empty() && page.undecided_count > 0 {
+        page.warnings.push(format!(
+            "{} events lack a field that the filter names, or have it with another type",
+            page.undecided_count
+        ));
+    }
+    Ok(Json(EventPage {
+        events: outgoing::events(&page.events),
+        cursor: reader.cursor.to_string(),
+        more: page.has_more,
+        warnings: page.warnings,
+    }))
+}
+
+/// Follow a topic as server-sent events.
+///
+/// Each message has an `Event` as its data and a cursor as its id. Messages of the type `cursor`
+/// only move the id, `warning` reports unreadable events, and `problem` ends the stream.
+#[utoipa::path(get, path = "/v1/topics/{topic}/follow", tag = "events",
+    params(TopicPath, ReadQuery, ("Last-Event-ID" = Option<String>, Header, nullable = false)),
+    responses((status = 200, body = String, content_type = "text/event-stream")))]
+pub(super) async fn follow(
+    Extension(session): Caller,
+    Extension(memory): Extension<Memory>,
+    Path(path): Path<TopicPath>,
+    Query(mut query): Query<ReadQuery>,
+    headers: HeaderMap,
+) -> Reply<Response> {
+    if query.limit.or(query.wait_ms).is_some() {
+        return Err(Problem::invalid("a stream has no `limit` and no `wait_ms`"));
+    }
+    if let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) {
+        query.cursor = Some(String::from_utf8_lossy(id.as_bytes()).into_owned());
+    }
+    let _permit = session.ctx.streams.take()?;
+    let reader = reader(&session, path.topic, query).await?;
+    // Without an id from the start, `from=latest` would skip events when the client reconnects.
+    let start = format!("retry: 500\n{}", cursor_message(&reader));
+    let mut follower = Follower { session, reader, memory, _permit };
+    // BEFORE the status is sent, so that a wrong filter or cursor is an HTTP error.
+    let first = follower.next_messages(Duration::ZERO).await?;
+    let later = stream::unfold(Some(follower), |follower| async move {
+        let mut follower = follower?;
+        follower.session.ctx.throttle_stream().await;
+        Some(match follower.next_messages(limits::API_KEEP_ALIVE).await {
+            Ok(messages) => (messages, Some(follower)),
+            Err(error) => (Problem::from(error).to_message().into(), None),
+        })
+    });
+    let messages = stream::iter([start.into(), first]).chain(later).map(Ok::<_, Infallible>);
+    // nginx buffers a response unless it is told not to.
+    let headers = [("content-type", problem::EVENT_STREAM), ("x-accel-buffering", "no")];
+    Ok((headers, Body::from_stream(messages)).into_response())
+}
+
+impl Follower {
+    async fn next_messages(&mut self, wait: Duration) -> ApiResult<Bytes> {
+        let mut cursor = self.reader.cursor.clone();
+        let page = self.reader.next_page(limits::API_STREAM_EVENTS as usize, wait);
+        let page = self.session.ctx.unless_stopped(page).await?;
+        let mut text = String::new();
+        for warning in page.warnings {
+            let _ = write!(text, "event: warning\ndata: {}\n\n", json!({ "detail": warning }));
+        }
+        for event in outgoing::events(&page.events) {
+            cursor.offsets.insert(event.partition, event.offset + 1);
+            let json = serde_json::to_string(&event).expect("its maps have text as keys");
+            let _ = write!(text, "id: {cursor}\ndata: {json}\n\n");
+        }
+        // Some Python clients split lines at these too. JSON has them only within strings.
+        for separator in ['\u{85}', '\u{2028}', '\u{2029}'] {
+            if text.contains(separator) {
+                text = text.replace(separator, &format!("\\u{:04x}", u32::from(separator)));
+            }
+        }
+        if cursor != self.reader.cursor {
+            text += &cursor_message(&self.reader);
+        }
+        self.memory.count(if text.is_empty() { ":\n".into() } else { text.into() })
+    }
+}
+
+fn cursor_message(Reader { cursor, .. }: &Reader) -> String {
+    format!("event: cursor\nid: {cursor}\ndata: {{}}\n\n")
+}
+
+async fn reader(session: &Session, topic: String, query: ReadQuery) -> Reply<Reader> {
+    let count = session.topic(Operation::Read, &topic).await?.partition_count();
+    let read = Read {
+        topic,
+        partitions: query.partitions.map(|text| extract::partitions(&text, count)).transpose()?,
+        filter: query.r#where,
+        from: extract::position(session, query.from.as_deref())?,
+        cursor: query.cursor.map(|text| text.parse()).transpose()?,
+    };
+    Ok(session.reader(read).await?)
+}

@@ -1,0 +1,192 @@
+//! Lists, creates, describes, changes and deletes topics.
+
+use std::collections::BTreeMap;
+
+use axum::http::StatusCode;
+use futures::FutureExt as _;
+use quipu_client::Position;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
+use utoipa::{IntoParams, ToSchema};
+
+use super::Caller;
+use crate::extract::{self, Json, Path, Query, TopicPath};
+use crate::problem::Reply;
+use node_gateway::{Session, concurrently};
+use node_runtime::limits;
+use node_service::access::{Operation, Resource};
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct TopicList {
+    topics: Vec<Topic>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Topic {
+    name: String,
+    partitions: usize,
+    replicas: u32,
+    /// Not in a list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    settings: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct NewTopic {
+    #[schema(example = "orders")]
+    name: String,
+    /// Default: 1.
+    partitions: Option<u32>,
+    /// Default: 3, or 1 on fewer than three nodes.
+    replicas: Option<u32>,
+    #[serde(default)]
+    settings: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TopicChange {
+    /// An empty value restores the default.
+    settings: BTreeMap<String, String>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PartitionsQuery {
+    /// The first partition of the page.
+    from: Option<u32>,
+    #[param(minimum = 1, maximum = 10_000)]
+    limit: Option<u32>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct PartitionList {
+    partitions: Vec<Partition>,
+    more: bool,
+}
+
+/// The offsets and the size are null if the leader has not answered in time.
+#[derive(Serialize, ToSchema)]
+struct Partition {
+    partition: u32,
+    leader: Option<u64>,
+    replicas: Vec<u64>,
+    start_offset: Option<u64>,
+    end_offset: Option<u64>,
+    /// Of the leader's replica. It needs the permission to describe the cluster.
+    bytes: Option<u64>,
+}
+
+/// List the topics that the caller may describe.
+#[utoipa::path(get, path = "/v1/topics", tag = "topics",
+    responses((status = 200, body = TopicList)))]
+pub(super) async fn list_topics(session: Caller) -> Reply<Json<TopicList>> {
+    let topics = session.client.admin().list_topics().boxed().await?;
+    let topics = topics.into_iter().map(|topic| Topic {
+        name: topic.name,
+        partitions: topic.partitions as usize,
+        replicas: topic.replication_factor,
+        settings: None,
+    });
+    Ok(Json(TopicList { topics: topics.collect() }))
+}
+
+/// Create a topic.
+#[utoipa::path(post, path = "/v1/topics", tag = "topics",
+    request_body = NewTopic, responses((status = 201, body = Topic)))]
+pub(super) async fn create_topic(
+    session: Caller,
+    Json(topic): Json<NewTopic>,
+) -> Reply<(StatusCode, Json<Topic>)> {
+    let topic = quipu_client::NewTopic {
+        name: topic.name,
+        partitions: topic.partitions.unwrap_or(1),
+        replication_factor: topic.replicas.unwrap_or(0),
+        configs: topic.settings,
+    };
+    Ok((StatusCode::CREATED, described(session.client.admin().create_topic(topic).boxed().await?)))
+}
+
+/// Describe a topic.
+#[utoipa::path(get, path = "/v1/topics/{topic}", tag = "topics",
+    params(TopicPath), responses((status = 200, body = Topic)))]
+pub(super) async fn describe_topic(
+    session: Caller,
+    Path(path): Path<TopicPath>,
+) -> Reply<Json<Topic>> {
+    Ok(described(session.client.admin().describe_topic(&path.topic).boxed().await?))
+}
+
+/// Change some of a topic's settings.
+#[utoipa::path(patch, path = "/v1/topics/{topic}", tag = "topics",
+    params(TopicPath), request_body = TopicChange, responses((status = 200, body = Topic)))]
+pub(super) async fn alter_topic(
+    session: Caller,
+    Path(path): Path<TopicPath>,
+    Json(change): Json<TopicChange>,
+) -> Reply<Json<Topic>> {
+    Ok(described(session.client.admin().alter_topic(&path.topic, change.settings).boxed().await?))
+}
+
+/// Delete a topic and all its events.
+#[utoipa::path(delete, path = "/v1/topics/{topic}", tag = "topics",
+    params(TopicPath), responses((status = 204)))]
+pub(super) async fn delete_topic(
+    session: Caller,
+    Path(path): Path<TopicPath>,
+) -> Reply<StatusCode> {
+    session.client.admin().delete_topic(&path.topic).boxed().await?;
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// List a topic's partitions, with their replicas, offsets and sizes.
+#[utoipa::path(get, path = "/v1/topics/{topic}/partitions", tag = "topics",
+    params(TopicPath, PartitionsQuery), responses((status = 200, body = PartitionList)))]
+pub(super) async fn list_partitions(
+    session: Caller,
+    Path(TopicPath { topic }): Path<TopicPath>,
+    Query(query): Query<PartitionsQuery>,
+) -> Reply<Json<PartitionList>> {
+    let (first, limit) = (query.from.unwrap_or(0) as usize, extract::limit(query.limit)? as usize);
+    let all = session.client.admin().describe_topic(&topic).boxed().await?.partitions;
+    let more = all.len() > first + limit;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let (session, topic) = (&session.0, topic.as_str());
+    let partitions = concurrently(all.into_iter().skip(first).take(limit), |listed| async move {
+        let quipu_client::Partition { partition, leader, replicas, .. } = listed;
+        let (start_offset, end_offset, bytes) = Default::default();
+        let mut partition =
+            Partition { partition, leader, replicas, start_offset, end_offset, bytes };
+        let _ = timeout_at(deadline, partition.measure(session, topic).boxed()).await;
+        Ok(partition)
+    });
+    Ok(Json(PartitionList { partitions: partitions.await?, more }))
+}
+
+impl Partition {
+    async fn measure(&mut self, Session { ctx, client, .. }: &Session, topic: &str) -> Option<()> {
+        let leader = self.leader?;
+        let (start, end) = if ctx.may(Operation::Describe, Resource::CLUSTER).ok()? {
+            let admin = client.admin().at_node(leader);
+            let replica = admin.describe_replica(leader, topic, self.partition, None).await.ok()?;
+            self.bytes = Some(replica.bytes);
+            (replica.log_start_offset, replica.high_watermark)
+        } else {
+            let found = client.list_offsets(topic, self.partition, Position::Latest).await.ok()?;
+            (found.log_start_offset, found.high_watermark)
+        };
+        (self.start_offset, self.end_offset) = (Some(start), Some(end));
+        Some(())
+    }
+}
+
+fn described(topic: quipu_client::Topic) -> Json<Topic> {
+    Json(Topic {
+        name: topic.name,
+        partitions: topic.partitions.len(),
+        replicas: topic.replication_factor,
+        settings: Some(topic.configs),
+    })
+}
