@@ -1,0 +1,35 @@
+"""A client of Quipu, the event store. `quipu.aio` has the same for asyncio.
+
+`_calls`, `_group` and `_repository` hold the logic once, as generators that yield requests.
+`_session` adds retries and failover, and `_blocking` and `aio` do the I/O.
+"""
+
+from ._blocking import Client, Consumer, Repository
+from ._errors import (
+    AccessError,
+    ConflictError,
+    NotFoundError,
+    QuipuError,
+    QuipuWarning,
+    UnavailableError,
+)
+from ._types import Appended, Event, KeyEvents, NewEvent, Page, Placed, State
+
+__all__ = [
+    "AccessError",
+    "Appended",
+    "Client",
+    "ConflictError",
+    "Consumer",
+    "Event",
+    "KeyEvents",
+    "NewEvent",
+    "NotFoundError",
+    "Page",
+    "Placed",
+    "QuipuError",
+    "QuipuWarning",
+    "Repository",
+    "State",
+    "UnavailableError",
+]

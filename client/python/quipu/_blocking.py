@@ -1,0 +1,140 @@
+"""The blocking client: runs the steps of a call with urllib3."""
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from functools import cached_property, wraps
+from ssl import SSLCertVerificationError
+from typing import Concatenate, ParamSpec, Self, TypeVar, Unpack
+
+import urllib3
+from urllib3.exceptions import ConnectTimeoutError, HTTPError
+
+from . import _calls
+from ._calls import LONG_POLL_SECONDS, Key, ReadOptions
+from ._group import Member
+from ._repository import Aggregates, Decide
+from ._session import CONNECT_SECONDS, NoResponse, Request, Response, Session, Steps
+from ._types import Event, State
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+def _method(
+    call: Callable[Concatenate[Session, P], Steps[T]],
+) -> Callable[Concatenate["Client", P], T]:
+    @wraps(call)
+    def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return self._run(call(self, *args, **kwargs))
+
+    return method
+
+
+class Client(Session):
+    """A client of a cluster. Threads may share it."""
+
+    create_topic = _method(_calls.create_topic)
+    append = _method(_calls.append)
+    page = _method(_calls.page)
+    load = _method(_calls.load)
+    state = _method(_calls.state)
+    get = _method(_calls.get)
+    trace = _method(_calls.trace)
+
+    def read(self, topic: str, **options: Unpack[ReadOptions]) -> Iterator[Event]:
+        """Yields the events that match `where`, up to the end of the topic."""
+        return self._events(topic, options, 0)
+
+    def follow(self, topic: str, **options: Unpack[ReadOptions]) -> Iterator[Event]:
+        """Like `read`, but waits for new events."""
+        return self._events(topic, options, LONG_POLL_SECONDS)
+
+    def close(self) -> None:
+        self._pools.clear()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _events(self, topic: str, options: ReadOptions, wait: float) -> Iterator[Event]:
+        page = self.page(topic, **options)
+        yield from page.events
+        while page.more or wait:
+            page = self.page(topic, wait=wait, **(options | {"cursor": page.cursor}))
+            yield from page.events
+
+    def _run(self, steps: Steps[T]) -> T:
+        response = None
+        while True:
+            try:
+                step = steps.send(response)
+            except StopIteration as end:
+                result: T = end.value
+                return result
+            if isinstance(step, Request):
+                response = self._send(step)
+            else:
+                time.sleep(step)
+
+    @cached_property
+    def _pools(self) -> dict[int, urllib3.PoolManager]:
+        """By process, since a forked one must not use its parent's sockets."""
+        return {}
+
+    def _send(self, request: Request) -> Response | NoResponse:
+        pool = self._pools.get(os.getpid())
+        if pool is None:
+            pool = self._pools[os.getpid()] = urllib3.PoolManager(maxsize=64, ssl_context=self._ssl)
+        method, url, headers, body, seconds = request
+        timeout = urllib3.Timeout(connect=CONNECT_SECONDS, read=seconds)
+        try:
+            response = pool.urlopen(
+                method,
+                url,
+                redirect=False,
+                headers=headers,
+                body=body,
+                timeout=timeout,
+                retries=False,
+            )
+        except HTTPError as error:
+            if any(isinstance(cause, SSLCertVerificationError) for cause in error.args):
+                return NoResponse(error, was_sent=False, retriable=False)
+            return NoResponse(error, was_sent=not isinstance(error, ConnectTimeoutError))
+        return Response(response.status, response.data)
+
+
+class Consumer(Member[Client]):
+    """Yields a group's events at least once. Use it in a `with` block, which leaves the group.
+
+    An event is handled once the next one is taken, or the block ends without an exception.
+    """
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, error: object, *_: object) -> None:
+        self._client._run(self._leave(handler_failed=error is not None))
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Event:
+        return self._client._run(self._next())
+
+
+class Repository(Aggregates[Client, T]):
+    """The aggregates of a topic with `keys=indexed`."""
+
+    def load(self, key: Key) -> State[T]:
+        return self._client._run(self._load(key))
+
+    def execute(self, key: Key, decide: Decide[T]) -> int:
+        """Appends what `decide` returns for the current state, and returns the new version.
+
+        After a conflict `decide` is called again, so it must not change the state.
+        """
+        return self._client._run(self._execute(key, decide))

@@ -1,0 +1,168 @@
+"""The client's calls, without I/O. Both clients make methods of these functions."""
+
+from base64 import b64encode
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Any, TypedDict
+from urllib.parse import quote
+
+from ._errors import QuipuError
+from ._session import Session, Steps, warn
+from ._types import (
+    Appended,
+    Event,
+    KeyEvents,
+    NewEvent,
+    Page,
+    Placed,
+    State,
+    cloud_event_of,
+    event_of,
+    rfc3339,
+)
+
+Key = str | bytes
+Moment = int | str | datetime
+Events = NewEvent | Mapping[str, Any] | Iterable[NewEvent | Mapping[str, Any]]
+
+LONG_POLL_SECONDS = 5.0
+
+
+class ReadOptions(TypedDict, total=False):
+    where: str | None
+    start: Moment
+    cursor: str | None
+    partitions: str | None
+
+
+def create_topic(
+    self: Session, name: str, *, partitions: int = 1, settings: Mapping[str, str] | None = None
+) -> Steps[None]:
+    """Creates a topic, unless one of this name exists."""
+    topic = {"name": name, "partitions": partitions, "settings": dict(settings or {})}
+    try:
+        yield from self._call("POST", "/v1/topics", body=topic)
+    except QuipuError as error:
+        if error.code != "TOPIC_EXISTS":
+            raise
+
+
+def append(
+    self: Session,
+    topic: str,
+    events: Events,
+    *,
+    key: Key | None = None,
+    expected_version: int | None = None,
+) -> Steps[Appended]:
+    """Appends events once, those of one key atomically. A mapping is a whole CloudEvent.
+
+    Raises `ConflictError` unless their key has `expected_version`, which is 0 for a new key.
+    """
+    many = [events] if isinstance(events, NewEvent | Event | Mapping) else events
+    body = [cloud_event_of(event) for event in many]
+    path, query = _resource(topic, key)
+    with self._idempotency() as headers:
+        headers["Content-Type"] = "application/cloudevents-batch+json"
+        if expected_version is not None:
+            headers["If-Match"] = f'"{expected_version}"'
+        answer = yield from self._call("POST", f"{path}/events", query, body, headers)
+    fields = ("id", "partition", "offset", "duplicate")
+    placed = [Placed(*(event[name] for name in fields)) for event in answer["events"]]
+    return Appended(placed, answer["version"])
+
+
+def page(
+    self: Session,
+    topic: str,
+    *,
+    where: str | None = None,
+    start: Moment = "earliest",
+    cursor: str | None = None,
+    partitions: str | None = None,
+    limit: int | None = None,
+    wait: float = 0.0,
+) -> Steps[Page]:
+    """Reads one page from `cursor` or else `start`, and waits up to `wait` seconds for an event."""
+    query = {
+        "where": where,
+        "from": position(start),
+        "cursor": cursor,
+        "partitions": partitions,
+        "limit": limit,
+        "wait_ms": round(wait * 1000),
+    }
+    answer = yield from self._call("GET", f"/v1/topics/{segment(topic)}/events", query, wait=wait)
+    return Page([event_of(event) for event in answer["events"]], answer["cursor"], answer["more"])
+
+
+def load(self: Session, topic: str, key: Key, *, after: int = 0) -> Steps[KeyEvents]:
+    """Returns a key's events after the version `after`, and its version."""
+    path, query = _resource(topic, key)
+    events: list[Event] = []
+    while True:
+        answer = yield from self._call(
+            "GET", f"{path}/events", query | {"after": after + len(events)}
+        )
+        events += map(event_of, answer["events"])
+        if not answer["more"]:
+            return KeyEvents(events, answer["version"])
+
+
+def state(
+    self: Session, topic: str, key: Key, *, at: Moment | None = None, fold: str | None = None
+) -> Steps[State[Any]]:
+    """Folds a key's events up to a version or a time. Without `fold`, their data are merged."""
+    path, query = _resource(topic, key)
+    query |= {"at": rfc3339(at) if isinstance(at, datetime) else at, "fold": fold}
+    answer = yield from self._call("GET", f"{path}/state", query)
+    return State(answer["state"], answer["version"])
+
+
+def get(
+    self: Session, id: str, *, topics: Sequence[str] = (), limit: int | None = None
+) -> Steps[list[Event]]:
+    """Returns the events with this id, which is one unless it was appended several times."""
+    return _search(self, "/v1/events", id, topics, limit)
+
+
+def trace(
+    self: Session, id: str, *, topics: Sequence[str] = (), limit: int | None = None
+) -> Steps[list[Event]]:
+    """Returns an event's causes and effects, each event after its cause."""
+    return _search(self, "/v1/trace", id, topics, limit)
+
+
+def position(start: Moment) -> str:
+    return f"@{rfc3339(start)}" if isinstance(start, datetime) else str(start)
+
+
+def segment(name: str) -> str:
+    """Encodes a name for a path, in which it must not lead to another resource."""
+    if name in ("", ".", ".."):
+        raise ValueError(f"{name!r} is not a name")
+    return quote(name, safe="")
+
+
+def _search(
+    session: Session, path: str, id: str, topics: Sequence[str], limit: int | None
+) -> Steps[list[Event]]:
+    names = topics if isinstance(topics, str) else ",".join(topics)
+    answer = yield from session._call(
+        "GET", path, {"id": id, "topics": names or None, "limit": limit}
+    )
+    if answer["truncated"]:
+        warn(f"{id!r} has more than these {len(answer['events'])} events")
+    return [event_of(event) for event in answer["events"]]
+
+
+def _resource(topic: str, key: Key | None) -> tuple[str, dict[str, object]]:
+    """The path and query of a topic or its key. Proxies change slashes and dots in a path."""
+    path = f"/v1/topics/{segment(topic)}"
+    if key is None:
+        return path, {}
+    if isinstance(key, str) and key.strip(".") and "/" not in key:
+        return f"{path}/keys/{segment(key)}", {}
+    return f"{path}/keys/-", {
+        "key_base64": b64encode(key.encode() if isinstance(key, str) else key)
+    }

@@ -1,0 +1,49 @@
+"""The exceptions, which are made from the API's problems (RFC 9457)."""
+
+from typing import Any
+
+
+class QuipuError(Exception):
+    """A call failed. The client has already retried where that could help."""
+
+    def __init__(self, problem: dict[str, Any]) -> None:
+        super().__init__(problem)
+        self.problem = problem
+        self.code: str = problem["code"]
+        """A code of docs/errors.md, `NOT_FOUND`, `UNREACHABLE` or `BAD_ANSWER`."""
+        self.may_have_happened: bool = problem["outcome"] == "unknown"
+
+    def __str__(self) -> str:
+        outcome = " (it may have happened)" if self.may_have_happened else ""
+        return f"{self.code}: {self.problem['detail']}{outcome}"
+
+
+class ConflictError(QuipuError):
+    """The key did not have the expected version. Nothing was appended."""
+
+    @property
+    def version(self) -> int:
+        """The key's actual version."""
+        return int(self.problem["version"])
+
+
+class NotFoundError(QuipuError):
+    """There is no such topic, key, event or group."""
+
+
+class AccessError(QuipuError):
+    """The login failed, or lacks a permission."""
+
+
+class UnavailableError(QuipuError):
+    """No node could complete the call in time. It may succeed later."""
+
+
+class QuipuWarning(UserWarning):
+    """A result leaves something out, such as events that a filter could not read."""
+
+
+def error_of(problem: dict[str, Any]) -> QuipuError:
+    by_status = {401: AccessError, 403: AccessError, 404: NotFoundError, 412: ConflictError}
+    other = UnavailableError if problem["retriable"] else QuipuError
+    return by_status.get(problem.get("status", 0), other)(problem)

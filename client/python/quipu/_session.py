@@ -1,0 +1,178 @@
+"""A client's settings, and the retries and failover of its calls. No I/O."""
+
+import json
+import os
+import random
+import time
+import uuid
+import warnings
+from base64 import b64encode
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from decimal import Decimal
+from ssl import SSLContext
+from typing import Any, NamedTuple, TypeVar
+from urllib.parse import urlencode, urlsplit
+
+from ._errors import QuipuWarning, error_of
+
+T = TypeVar("T")
+
+CONNECT_SECONDS = 2.0
+# A node retries for 10 s by itself; a longer silence means that it hangs.
+ATTEMPT_SECONDS = 12.0
+SEQUENCE_MAX = 32767
+
+
+class Request(NamedTuple):
+    method: str
+    url: str
+    headers: dict[str, str]
+    body: bytes | None
+    seconds: float
+
+
+class Response(NamedTuple):
+    status: int
+    body: bytes
+
+
+class NoResponse(NamedTuple):
+    error: Exception
+    was_sent: bool
+    retriable: bool = True
+
+
+# A call yields a request to get its `Response` or `NoResponse`, or the seconds of a pause.
+Steps = Generator[Request | float, Any, T]
+
+
+class Session:
+    def __init__(
+        self,
+        urls: str | Sequence[str] | None = None,
+        *,
+        user: str | None = None,
+        password: str = "",
+        token: str | None = None,
+        ssl: SSLContext | None = None,
+        client_id: str | None = None,
+        timeout: float = 30.0,
+    ) -> None:
+        """`urls` are nodes or a load balancer. Default: `$QUIPU_URL`, or a local cluster.
+
+        A call is retried for `timeout` seconds.
+        """
+        urls = urls or os.environ.get("QUIPU_URL") or "http://127.0.0.1:9600"
+        urls = urls.replace(",", " ").split() if isinstance(urls, str) else urls
+        self._urls = [url.rstrip("/") for url in urls]
+        self._node = 0
+        self._ssl = ssl
+        self._timeout = timeout
+        self._idle_keys: dict[int, list[tuple[str, int]]] = {}
+        self._headers = {"Content-Type": "application/json"}
+        if client_id is not None:
+            self._headers["Quipu-Client-Id"] = client_id
+        if token is not None:
+            self._headers["Authorization"] = f"Bearer {token.strip()}"
+        elif user is not None:
+            login = b64encode(f"{user}:{password}".encode()).decode()
+            self._headers["Authorization"] = f"Basic {login}"
+        schemes = {urlsplit(url).scheme for url in self._urls}
+        if not schemes or not schemes <= {"http", "https"}:
+            raise ValueError("a URL begins with http:// or https://")
+        if "Authorization" in self._headers and "http" in schemes:
+            raise ValueError("a login needs https")
+
+    def _call(
+        self,
+        method: str,
+        path: str,
+        query: Mapping[str, object] | None = None,
+        body: object = None,
+        headers: Mapping[str, str] | None = None,
+        wait: float = 0.0,
+    ) -> Steps[Any]:
+        """Makes a call that is safe to repeat, and for which a node may wait `wait` seconds."""
+        pairs = [(name, value) for name, value in (query or {}).items() if value is not None]
+        target = f"{path}?{urlencode(pairs)}" if pairs else path
+        text = json.dumps(body, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
+        content = None if body is None else text.encode()
+        all_headers = {**self._headers, **(headers or {})}
+        seconds = min(ATTEMPT_SECONDS, self._timeout) + wait
+        deadline = time.monotonic() + self._timeout + wait
+        pauses, is_unknown = backoff(1.0), False
+        while True:
+            node = self._node
+            response = yield Request(
+                method, self._urls[node] + target, all_headers, content, seconds
+            )
+            succeeded, answer = _parse(self._urls[node], response)
+            if succeeded:
+                for warning in answer.get("warnings", ()):
+                    warn(warning)
+                return answer
+            is_unknown |= answer["outcome"] == "unknown" and method != "GET"
+            if not answer["retriable"] or time.monotonic() >= deadline:
+                # A node recognises a retry BEFORE it checks the version.
+                is_unknown &= answer["code"] != "KEY_VERSION_CONFLICT"
+                raise error_of(answer | {"outcome": "unknown" if is_unknown else "definite"})
+            self._node = (node + 1) % len(self._urls)
+            yield next(pauses)
+
+    @contextmanager
+    def _idempotency(self) -> Iterator[dict[str, str]]:
+        """Lends a key to one append. A forked process must not go on with its parent's keys."""
+        idle = self._idle_keys.setdefault(os.getpid(), [])
+        try:
+            key, sequence = idle.pop()
+        except IndexError:
+            key, sequence = str(uuid.uuid4()), 0
+        try:
+            yield {"Idempotency-Key": key, "Idempotency-Sequence": str(sequence)}
+        finally:
+            if sequence < SEQUENCE_MAX:
+                idle.append((key, sequence + 1))
+
+
+def backoff(seconds_max: float) -> Iterator[float]:
+    seconds = 0.005
+    while True:
+        yield random.uniform(0, seconds)
+        seconds = min(2 * seconds, seconds_max)
+
+
+def warn(message: str) -> None:
+    warnings.warn(message, QuipuWarning, stacklevel=2)
+
+
+def _integer(digits: str) -> int | Decimal:
+    """Python refuses to parse an `int` of thousands of digits, which would block a whole page."""
+    try:
+        return int(digits)
+    except ValueError:
+        return Decimal(digits)
+
+
+def _parse(url: str, response: Response | NoResponse) -> tuple[bool, dict[str, Any]]:
+    """Returns whether the call succeeded, and its answer or problem."""
+    if isinstance(response, NoResponse):
+        return False, {
+            "code": "UNREACHABLE",
+            "detail": f"{url}: {str(response.error) or 'no answer in time'}",
+            "outcome": "unknown" if response.was_sent else "definite",
+            "retriable": response.retriable,
+        }
+    try:
+        answer = {} if response.status == 204 else json.loads(response.body, parse_int=_integer)
+    except ValueError:
+        answer = None
+    if isinstance(answer, dict) and (response.status < 300 or "retriable" in answer):
+        return response.status < 300, answer
+    # A proxy has answered.
+    return False, {
+        "code": "BAD_ANSWER",
+        "detail": f"{url}: status {response.status}: {response.body[:200]!r}",
+        "outcome": "definite" if 300 <= response.status < 500 else "unknown",
+        "retriable": response.status in (429, 502, 503, 504),
+    }

@@ -1,0 +1,221 @@
+// The client's calls. `group` has the member of a consumer group.
+
+import { segment, toBase64, uuid } from "./encoding.js";
+import { QuipuError } from "./errors.js";
+import { cloudEventOf, eventOf, position } from "./events.js";
+import type {
+  Appended,
+  CloudEvent,
+  Event,
+  EventJson,
+  Moment,
+  NewEvent,
+  Page,
+  State,
+} from "./events.js";
+import { consume, type ConsumeOptions, type Handler } from "./group.js";
+import { stringifyJson } from "./json.js";
+import { type ClientOptions, LONG_POLL_MS, Transport } from "./transport.js";
+
+export type Key = string | Uint8Array;
+
+export interface AppendOptions {
+  key?: Key;
+  /** The append throws `ConflictError` unless the key has this version; 0 for a new key. */
+  expectedVersion?: number;
+}
+
+export interface ReadOptions {
+  /** A filter in CEL. */
+  where?: string;
+  /** Default: `"earliest"`. */
+  start?: Moment;
+  /** Continues after a page, and replaces `start`. */
+  cursor?: string;
+  /** Such as `"0-9,17"`. Default: all. */
+  partitions?: string;
+  signal?: AbortSignal;
+}
+
+export interface PageOptions extends ReadOptions {
+  limit?: number;
+  /** How long to wait for the first event. */
+  waitMs?: number;
+}
+
+export interface SearchOptions {
+  /** Default: all with `events=indexed`. */
+  topics?: string[];
+  limit?: number;
+}
+
+/** An answer with events. */
+type With<Rest> = Rest & { events: EventJson[] };
+
+const SEQUENCE_MAX = 32_767;
+
+export class Client {
+  readonly #transport: Transport;
+  /** Each append borrows one of these idempotency keys, or makes a new one. */
+  readonly #idleKeys: { key: string; sequence: number }[] = [];
+
+  /** `urls` are nodes or a load balancer. Default: `$QUIPU_URL`, or a local cluster. */
+  constructor(urls?: string | string[], options: ClientOptions = {}) {
+    const { process } = globalThis as { process?: { env?: { QUIPU_URL?: string } } };
+    this.#transport = new Transport(
+      urls ?? (process?.env?.QUIPU_URL || "http://127.0.0.1:9600"),
+      options,
+    );
+  }
+
+  get timeoutMs(): number {
+    return this.#transport.timeoutMs;
+  }
+
+  /** Creates a topic, unless one of this name exists. */
+  async createTopic(
+    name: string,
+    options: { partitions?: number; settings?: Record<string, string> } = {},
+  ): Promise<void> {
+    try {
+      await this.#transport.call("POST", "/v1/topics", {
+        body: stringifyJson({ name, ...options }),
+      });
+    } catch (error) {
+      if (!(error instanceof QuipuError && error.code === "TOPIC_EXISTS")) throw error;
+    }
+  }
+
+  /** Appends events once, those of one key atomically. */
+  async append(
+    topic: string,
+    events: NewEvent | CloudEvent | (NewEvent | CloudEvent)[],
+    options: AppendOptions = {},
+  ): Promise<Appended> {
+    const { key: eventKey, expectedVersion, ...unknown } = options;
+    // In plain JavaScript, a misspelt option would make the append unconditional.
+    for (const name of Object.keys(unknown)) throw new TypeError(`append has no option ${name}`);
+    const [path, query] = resource(topic, eventKey);
+    const body = stringifyJson([events].flat().map(cloudEventOf));
+    const { key, sequence } = this.#idleKeys.pop() ?? { key: uuid(), sequence: 0 };
+    const headers = {
+      "content-type": "application/cloudevents-batch+json",
+      "idempotency-key": key,
+      "idempotency-sequence": String(sequence),
+      ...(expectedVersion !== undefined && { "if-match": `"${expectedVersion}"` }),
+    };
+    try {
+      return await this.#transport.call("POST", `${path}/events`, { query, body, headers });
+    } finally {
+      if (sequence < SEQUENCE_MAX) this.#idleKeys.push({ key, sequence: sequence + 1 });
+    }
+  }
+
+  /** Reads one page. */
+  async page<Data>(topic: string, options: PageOptions = {}): Promise<Page<Data>> {
+    const { start, waitMs, signal, ...rest } = options;
+    const call = { query: { ...rest, from: position(start), wait_ms: waitMs }, waitMs, signal };
+    const path = `/v1/topics/${segment(topic)}/events`;
+    const { events, cursor, more } = await this.#transport.call<With<Omit<Page, "events">>>(
+      "GET",
+      path,
+      call,
+    );
+    return { events: events.map(eventOf<Data>), cursor, more };
+  }
+
+  /** Yields the events that match `where`, up to the end of the topic. */
+  read<Data>(topic: string, options: ReadOptions = {}): AsyncGenerator<Event<Data>, void> {
+    return this.#events(topic, options, 0);
+  }
+
+  /** Like `read`, but waits for new events. */
+  follow<Data>(topic: string, options: ReadOptions = {}): AsyncGenerator<Event<Data>, void> {
+    return this.#events(topic, options, LONG_POLL_MS);
+  }
+
+  /**
+   * Calls `handle` for a group's events, at least once and one at a time, until `signal` aborts or
+   * `handle` throws. An event is committed only after `handle` has returned.
+   */
+  consume<Data>(topic: string, options: ConsumeOptions, handle: Handler<Data>): Promise<void> {
+    return consume(this.#transport, topic, options, handle);
+  }
+
+  /** Returns a key's events after the version `after`, and its version: 0 for a new key. */
+  async load<Data>(
+    topic: string,
+    key: Key,
+    { after = 0 } = {},
+  ): Promise<{ events: Event<Data>[]; version: number }> {
+    const [path, query] = keyResource(topic, key);
+    const events: Event<Data>[] = [];
+    for (;;) {
+      const call = { query: { ...query, after: after + events.length } };
+      const page = await this.#transport.call<With<{ version: number; more: boolean }>>(
+        "GET",
+        `${path}/events`,
+        call,
+      );
+      events.push(...page.events.map(eventOf<Data>));
+      if (!page.more) return { events, version: page.version };
+    }
+  }
+
+  /** Folds a key's events up to a version or a time. Without `fold`, their data are merged. */
+  async state<S>(
+    topic: string,
+    key: Key,
+    { at, ...rest }: { at?: Moment; fold?: string } = {},
+  ): Promise<State<S>> {
+    const [path, query] = keyResource(topic, key);
+    const call = { query: { ...query, ...rest, at: at instanceof Date ? at.toISOString() : at } };
+    const { state, version } = await this.#transport.call<State<S>>("GET", `${path}/state`, call);
+    return { state, version };
+  }
+
+  /** Returns the events with this id, which is one unless it was appended several times. */
+  get<Data>(id: string, options: SearchOptions = {}): Promise<Event<Data>[]> {
+    return this.#search("/v1/events", id, options);
+  }
+
+  /** Returns an event's causes and effects, each event after its cause. */
+  trace<Data>(id: string, options: SearchOptions = {}): Promise<Event<Data>[]> {
+    return this.#search("/v1/trace", id, options);
+  }
+
+  async *#events<Data>(topic: string, options: ReadOptions, waitMs: number) {
+    let page = await this.page<Data>(topic, options);
+    yield* page.events;
+    while (page.more || waitMs) {
+      page = await this.page(topic, { ...options, cursor: page.cursor, waitMs });
+      yield* page.events;
+    }
+  }
+
+  async #search<Data>(path: string, id: string, { topics, ...rest }: SearchOptions) {
+    const query = { ...rest, id, topics: topics?.join(",") || undefined };
+    const { events, truncated } = await this.#transport.call<With<{ truncated: boolean }>>(
+      "GET",
+      path,
+      { query },
+    );
+    if (truncated) this.#transport.warn(`"${id}" has more than these ${events.length} events`);
+    return events.map(eventOf<Data>);
+  }
+}
+
+/** The path and query of a topic or its key. */
+export function resource(topic: string, key?: Key): [string, Record<string, string>] {
+  return key === undefined ? [`/v1/topics/${segment(topic)}`, {}] : keyResource(topic, key);
+}
+
+/** Proxies change slashes and dots in a path, so such a key goes into the query. */
+function keyResource(topic: string, key: Key): [string, Record<string, string>] {
+  const [path] = resource(topic);
+  if (key instanceof Uint8Array || /^\.*$|\//.test(key)) {
+    return [`${path}/keys/-`, { key_base64: toBase64(key) }];
+  }
+  if (typeof key !== "string") throw new TypeError("a key is a string or a Uint8Array");
+  return [`${path}/keys/${segment(key)}`, {}];
+}

@@ -1,0 +1,54 @@
+// The errors, which are made from the API's problems (RFC 9457).
+
+export interface Problem {
+  status?: number;
+  code: string;
+  detail: string;
+  outcome: "definite" | "unknown";
+  retriable: boolean;
+  version?: number;
+}
+
+/** A call failed. The client has already retried where that could help. */
+export class QuipuError extends Error {
+  override name = "QuipuError";
+  /** A code of docs/errors.md, `NOT_FOUND`, `UNREACHABLE` or `BAD_ANSWER`. */
+  readonly code: string;
+  readonly mayHaveHappened: boolean;
+
+  constructor(readonly problem: Problem) {
+    const isUnknown = problem.outcome === "unknown";
+    super(`${problem.code}: ${problem.detail}${isUnknown ? " (it may have happened)" : ""}`);
+    this.code = problem.code;
+    this.mayHaveHappened = isUnknown;
+  }
+}
+
+/** The key did not have the expected version. Nothing was appended. */
+export class ConflictError extends QuipuError {
+  override name = "ConflictError";
+  /** The key's actual version. */
+  readonly version = Number(this.problem.version);
+}
+
+/** There is no such topic, key, event or group. */
+export class NotFoundError extends QuipuError {
+  override name = "NotFoundError";
+}
+
+/** The login failed, or lacks a permission. */
+export class AccessError extends QuipuError {
+  override name = "AccessError";
+}
+
+/** No node could complete the call in time. It may succeed later. */
+export class UnavailableError extends QuipuError {
+  override name = "UnavailableError";
+}
+
+export function errorOf(problem: Problem): QuipuError {
+  if (problem.status === 401 || problem.status === 403) return new AccessError(problem);
+  if (problem.status === 404) return new NotFoundError(problem);
+  if (problem.status === 412) return new ConflictError(problem);
+  return problem.retriable ? new UnavailableError(problem) : new QuipuError(problem);
+}

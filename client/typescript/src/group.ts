@@ -1,0 +1,87 @@
+// A member of a consumer group. It takes a handler, because an iterator can't tell a `break` from
+// an exception, and so not whether its last event was handled.
+
+import { segment, uuid } from "./encoding.js";
+import { QuipuError } from "./errors.js";
+import { type Event, type EventJson, eventOf, type Moment, position } from "./events.js";
+import { stringifyJson } from "./json.js";
+import { LONG_POLL_MS, type Transport } from "./transport.js";
+
+export interface ConsumeOptions {
+  group: string;
+  /** A filter in CEL. Give all members the same. */
+  where?: string;
+  /** Where a new group starts. Default: `"earliest"`. */
+  start?: Moment;
+  /** After a crash, a process with the same name gets the partitions back at once. */
+  name?: string;
+  /** One event may take half of this. Default: 30 s. */
+  sessionTimeoutMs?: number;
+  /** Ends the consumer after the current event. */
+  signal?: AbortSignal;
+}
+
+export type Handler<Data> = (event: Event<Data>) => unknown;
+
+interface Polled {
+  events: EventJson[];
+  commit: { offsets: { partition: number; offset: number }[] };
+}
+
+const SESSION_ENDED = [
+  "UNKNOWN_GROUP",
+  "UNKNOWN_MEMBER",
+  "GROUP_MEMBER_FENCED",
+  "PARTITION_NOT_OWNED",
+];
+
+export async function consume<Data>(
+  transport: Transport,
+  topic: string,
+  options: ConsumeOptions,
+  handle: Handler<Data>,
+): Promise<void> {
+  const { group, name = uuid(), start, sessionTimeoutMs = 30_000, signal, ...rest } = options;
+  if (!group) throw new TypeError("consume needs a group");
+  const path = `/v1/groups/${segment(group)}`;
+  const member = `${path}/members/${segment(name)}`;
+  const times = { wait_ms: LONG_POLL_MS, session_timeout_ms: sessionTimeoutMs };
+  const body = stringifyJson({ ...rest, ...times, topic, from: position(start) });
+  try {
+    for (;;) {
+      const page = await transport.call<Polled>("POST", `${member}/poll`, {
+        body,
+        waitMs: LONG_POLL_MS,
+        signal,
+      });
+      // Only a poll keeps the session alive, so a slow handler gets the rest of its page again.
+      const deadline = performance.now() + Math.min(sessionTimeoutMs / 3, LONG_POLL_MS);
+      try {
+        while (page.events[0] && !signal?.aborted && performance.now() < deadline) {
+          await handle(eventOf(page.events[0]));
+          page.events.shift();
+        }
+      } finally {
+        await commit(transport, path, page);
+      }
+    }
+  } catch (error) {
+    if (!signal?.aborted || error !== signal.reason) throw error;
+  } finally {
+    await transport.call("DELETE", member);
+  }
+}
+
+/** Commits a page up to the events that are still in it. */
+async function commit(transport: Transport, path: string, { events, commit }: Polled) {
+  if (!commit.offsets.length) return;
+  for (const end of commit.offsets) {
+    end.offset = events.find((event) => event.partition === end.partition)?.offset ?? end.offset;
+  }
+  try {
+    await transport.call("POST", `${path}/commit`, { body: stringifyJson(commit) });
+  } catch (error) {
+    if (!(error instanceof QuipuError && SESSION_ENDED.includes(error.code))) throw error;
+    transport.warn(`events will be delivered again, since the session ended: ${error.message}`);
+  }
+}

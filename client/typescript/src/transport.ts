@@ -1,0 +1,143 @@
+// Sends calls with `fetch`, and retries them on the next node.
+
+import { toBase64 } from "./encoding.js";
+import { errorOf, type Problem } from "./errors.js";
+import { parseJson } from "./json.js";
+
+export interface ClientOptions {
+  user?: string;
+  password?: string;
+  token?: string;
+  /** Names the program, for quotas and the audit. */
+  clientId?: string;
+  /** How long a call is retried. Default: 30 s. */
+  timeoutMs?: number;
+  /** Gets what a result leaves out, such as unreadable events. Default: `console.warn`. */
+  onWarning?: (message: string) => void;
+  /** Replaces `fetch`, for example to present a client certificate. */
+  fetch?: typeof fetch;
+}
+
+export interface Call {
+  query?: Record<string, string | number | undefined>;
+  body?: string;
+  headers?: Record<string, string>;
+  /** How long the node may wait before it answers. */
+  waitMs?: number;
+  signal?: AbortSignal;
+  parseJson?: (text: string) => unknown;
+}
+
+export const LONG_POLL_MS = 5_000;
+/** A node retries for 10 s by itself; a longer silence means that it hangs. */
+const ATTEMPT_MS = 12_000;
+
+export class Transport {
+  readonly timeoutMs: number;
+  readonly warn: (message: string) => void;
+  readonly #urls: string[];
+  readonly #headers: Record<string, string> = { "content-type": "application/json" };
+  readonly #fetch: typeof fetch;
+  #node = 0;
+
+  constructor(urls: string | string[], options: ClientOptions) {
+    const list = typeof urls === "string" ? urls.trim().split(/[\s,]+/) : urls;
+    this.#urls = list.map((url) => url.replace(/\/+$/, ""));
+    this.#fetch = (...call) => (options.fetch ?? fetch)(...call);
+    this.timeoutMs = options.timeoutMs ?? 30_000;
+    this.warn = options.onWarning ?? ((message) => console.warn(`quipu: ${message}`));
+    const { user, password = "", token, clientId } = options;
+    if (clientId) this.#headers["quipu-client-id"] = clientId;
+    if (user) this.#headers.authorization = `Basic ${toBase64(`${user}:${password}`)}`;
+    if (token) this.#headers.authorization = `Bearer ${token.trim()}`;
+    if (!list.length || !list.every((url) => /^https?:\/\//.test(url))) {
+      throw new RangeError("a URL begins with http:// or https://");
+    }
+    if (this.#headers.authorization && list.some((url) => url.startsWith("http:"))) {
+      throw new RangeError("a login needs https");
+    }
+  }
+
+  /** Makes a call that is safe to repeat. */
+  async call<T>(method: string, path: string, call: Call = {}): Promise<T> {
+    const deadline = performance.now() + this.timeoutMs + (call.waitMs ?? 0);
+    let isUnknown = false;
+    for (let attempt = 0; ; attempt++) {
+      const node = this.#node;
+      const result = await this.attempt<T & { warnings?: string[] }>(method, path, call);
+      if ("answer" in result) {
+        result.answer.warnings?.forEach((warning) => this.warn(warning));
+        return result.answer;
+      }
+      isUnknown ||= result.outcome === "unknown";
+      if (!result.retriable || performance.now() >= deadline) {
+        // A node recognises a retry BEFORE it checks the version.
+        isUnknown &&= result.code !== "KEY_VERSION_CONFLICT";
+        throw errorOf({ ...result, outcome: isUnknown ? "unknown" : "definite" });
+      }
+      this.#node = (node + 1) % this.#urls.length;
+      await backOff(attempt, 1_000);
+    }
+  }
+
+  /** Sends a call once. It throws only if the caller aborts it. */
+  async attempt<T>(method: string, path: string, call: Call): Promise<{ answer: T } | Problem> {
+    const url = this.#urls[this.#node];
+    const pairs = Object.entries(call.query ?? {}).filter(([, value]) => value !== undefined);
+    const query = new URLSearchParams(pairs.map(([name, value]) => [name, String(value)]));
+    const target = `${url}${path}${pairs.length ? `?${query}` : ""}`;
+    const headers = new Headers({ ...this.#headers, ...call.headers });
+    const ending = new AbortController();
+    const abort = () => ending.abort(new Error("no answer in time"));
+    call.signal?.throwIfAborted();
+    call.signal?.addEventListener("abort", abort);
+    const timer = setTimeout(abort, Math.min(ATTEMPT_MS, this.timeoutMs) + (call.waitMs ?? 0));
+    let result;
+    try {
+      const init = { method, headers, body: call.body, signal: ending.signal };
+      const response = await this.#fetch(target, { ...init, redirect: "manual" });
+      result = parse<T>(response.status, await response.text(), call.parseJson);
+    } catch (error) {
+      call.signal?.throwIfAborted();
+      result = unreachable(`${url}`, error);
+    } finally {
+      clearTimeout(timer);
+      call.signal?.removeEventListener("abort", abort);
+    }
+    return method === "GET" && "outcome" in result ? { ...result, outcome: "definite" } : result;
+  }
+}
+
+export function backOff(attempt: number, msMax: number): Promise<void> {
+  return new Promise((wake) => setTimeout(wake, Math.random() * Math.min(5 * 2 ** attempt, msMax)));
+}
+
+function parse<T>(status: number, text: string, toJson = parseJson): { answer: T } | Problem {
+  try {
+    const json = (status === 204 ? {} : toJson(text)) as object;
+    if ("retriable" in json) return json as Problem;
+    if (status < 300) return { answer: json as T };
+  } catch {
+    // A proxy has answered.
+  }
+  return {
+    code: "BAD_ANSWER",
+    detail: `status ${status}: ${text.slice(0, 200)}`,
+    outcome: status >= 300 && status < 500 ? "definite" : "unknown",
+    retriable: [429, 502, 503, 504].includes(status),
+  };
+}
+
+/** Node.js tells why a request failed; a browser does not. */
+function unreachable(url: string, error: unknown): Problem {
+  const { code = "", message } = ((error as Error).cause ?? error) as Error & { code?: string };
+  const isUntrusted = /CERT|UNABLE_TO_VERIFY/.test(code);
+  const wasSent = !isUntrusted && !/ECONNREFUSED|ENOTFOUND|CONNECT_TIMEOUT/.test(code);
+  const outcome = wasSent ? "unknown" : "definite";
+  return {
+    code: "UNREACHABLE",
+    detail: `${url}: ${message || code}`,
+    outcome,
+    retriable: !isUntrusted,
+  };
+}

@@ -1,0 +1,68 @@
+// Lets the scenes in client/scenes use this client: reads calls as JSON lines, and prints results.
+// client/scenes/drivers.py describes the calls.
+
+import { createInterface } from "node:readline";
+import { Client, type Event, parseJson, QuipuError, Repository, stringifyJson } from "quipu-client";
+
+const warnings: string[] = [];
+const client = new Client(process.argv[2], {
+  ...(parseJson(process.argv[3] ?? "{}") as object),
+  onWarning: (warning) => warnings.push(warning),
+});
+
+async function take(events: AsyncIterable<Event>, count = Infinity) {
+  const taken = [];
+  for await (const event of events) if (taken.push(event) === count) break;
+  return taken;
+}
+
+const calls = {
+  read: (topic: string, options: object) => take(client.read(topic, options)),
+  follow: (topic: string, count: number, options: object) =>
+    take(client.follow(topic, options), count),
+  async consume(topic: string, count: number, then: string, options: { group: string }) {
+    const [taken, stop, failure] = [[] as Event[], new AbortController(), new Error()];
+    const consumed = client.consume(topic, { ...options, signal: stop.signal }, async (event) => {
+      if (then === "dawdle") await new Promise((wake) => setTimeout(wake, 300));
+      if (taken.push(event) < count) return;
+      if (then === "fail") throw failure;
+      stop.abort();
+    });
+    await consumed.catch((error: Error) => error === failure || Promise.reject(error));
+    return taken;
+  },
+  increment(topic: string, key: string) {
+    const counters = new Repository<number, number>(
+      client,
+      topic,
+      () => 0,
+      (_, { data }) => data,
+    );
+    return counters.execute(key, (count) => [{ type: "counted", data: count + 1 }]);
+  },
+};
+
+/** Swaps `Uint8Array` and `{bytes: HEX}`. */
+function swapBytes(value: unknown): unknown {
+  if (value instanceof Uint8Array) return { bytes: Buffer.from(value).toString("hex") };
+  if (Array.isArray(value)) return value.map(swapBytes);
+  if (typeof value !== "object" || !value) return value;
+  if ("bytes" in value) return Buffer.from(value.bytes as string, "hex");
+  return Object.fromEntries(Object.entries(value).map(([name, it]) => [name, swapBytes(it)]));
+}
+
+for await (const line of createInterface(process.stdin)) {
+  const [name, ...args] = swapBytes(parseJson(line)) as [string, ...unknown[]];
+  const call = Reflect.get(name in calls ? calls : client, name) as (...args: unknown[]) => unknown;
+  try {
+    console.log(
+      stringifyJson({
+        result: swapBytes(await call.apply(client, args)),
+        warnings: warnings.splice(0),
+      }),
+    );
+  } catch (error) {
+    if (!(error instanceof QuipuError)) throw error;
+    console.log(stringifyJson({ error: error.name, problem: error.problem }));
+  }
+}
