@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Checks for what a build needs, installs what is missing, fetches the crates and builds RocksDB.
+# Checks for what a build needs, installs what is missing, and builds RocksDB and the console.
 #
 # Quick when all is there, so that every make target can begin with it. Installing needs root and
 # apt-get; otherwise the command to run is printed and the script exits with 1.
@@ -41,6 +41,10 @@ missing_packages() {
   have make || echo make
   have flock || echo util-linux
   [ -n "$(find_libclang)" ] || echo libclang-dev
+  # Only a package must have the console.
+  if [ -n "${QUIPU_DEPS_PACKAGE:-}" ] || { [ "$(id -u)" = 0 ] && have apt-get; }; then
+    have npm || echo npm
+  fi
   if [ -n "${QUIPU_DEPS_PACKAGE:-}" ] && have dpkg-deb; then
     have dpkg-shlibdeps || echo dpkg-dev
   fi
@@ -80,4 +84,5 @@ if [ "$(uname -s)" = Linux ]; then
 fi
 cargo fetch --locked --quiet
 bash scripts/build-rocksdb.sh
+bash scripts/build-console.sh
 echo "deps: ready"

@@ -40,7 +40,8 @@ make_tree() {
   done
   "$PROGRAMS/quipud" --generate settings >"$share/doc/quipu/quipud.env"
   cp docs/operating/quipud.service "$tree/lib/systemd/system/"
-  { cat LICENSE && bash scripts/package/notices.sh; } >"$share/doc/quipu/copyright"
+  { cat LICENSE && bash scripts/package/notices.sh && cat node/console/dist/licences.txt; } \
+    >"$share/doc/quipu/copyright"
   gzip -9nc CHANGELOG.md >"$share/doc/quipu/changelog.gz"
 }
 

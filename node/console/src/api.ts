@@ -1,0 +1,74 @@
+// Calls the node's public HTTP API with the user's login, which stays in this tab.
+
+import { errorOf, QuipuError } from "client/errors";
+import { type Call, type ClientOptions, Transport } from "client/transport";
+import { useEffect, useState } from "preact/hooks";
+import { parseExactly } from "./json";
+
+export const login = JSON.parse(sessionStorage.getItem("login") ?? "null") as ClientOptions | null;
+
+const transport = new Transport(new URL(".", location.href).href, {
+  ...login,
+  clientId: "console",
+  // The views show warnings themselves.
+  onWarning: () => {},
+});
+
+export function setLogin(login: ClientOptions | null) {
+  sessionStorage.setItem("login", JSON.stringify(login));
+  location.reload();
+}
+
+/** Makes a call once. */
+export async function send<T>(method: string, path: string, call: Call = {}): Promise<T> {
+  const result = await transport.attempt<T>(method, path, { parseJson: parseExactly, ...call });
+  if ("answer" in result) return result.answer;
+  if (result.status === 401) dispatchEvent(new Event("unauthenticated"));
+  throw errorOf(result);
+}
+
+/** Makes a call that is safe to repeat. */
+export const sendWithRetries = transport.call.bind(transport);
+
+export interface Loading<T> {
+  data?: T;
+  error?: Error;
+}
+
+/**
+ * Loads data when `key` changes, after an error that may pass, and `againMs` after each answer.
+ * Until the new data is there, it returns the old.
+ */
+export function useLoad<T>(
+  key: string,
+  load: (signal: AbortSignal, previous?: T) => Promise<T>,
+  againMs?: number,
+): Loading<T> {
+  const [state, setState] = useState<Loading<T>>({});
+  useEffect(() => {
+    const ending = new AbortController();
+    let timer: number | undefined;
+    const run = async (previous?: T) => {
+      const next: Loading<T> = await load(ending.signal, previous).then(
+        (data) => ({ data }),
+        (error: Error) => ({ data: previous, error }),
+      );
+      if (ending.signal.aborted) return;
+      setState(next);
+      const mayPass = next.error instanceof QuipuError && next.error.problem.retriable;
+      const pause = mayPass ? 1_000 : next.error ? undefined : againMs;
+      if (pause !== undefined) timer = setTimeout(() => void run(next.data), pause);
+    };
+    void run();
+    return () => {
+      ending.abort();
+      clearTimeout(timer);
+    };
+  }, [key]);
+  return state;
+}
+
+export function useGet<T>(path: string, query: Call["query"] = {}, againMs?: number): Loading<T> {
+  const load = (signal: AbortSignal) => send<T>("GET", path, { query, signal });
+  return useLoad(JSON.stringify([path, query]), load, againMs);
+}

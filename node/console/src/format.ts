@@ -1,0 +1,22 @@
+// Numbers for people. A missing one is a dash.
+
+type Maybe = number | null | undefined;
+
+export const count = (value: Maybe) => value?.toLocaleString("en") ?? "–";
+
+export const compact = (value: Maybe) =>
+  value?.toLocaleString("en", { notation: "compact", maximumSignificantDigits: 3 }) ?? "–";
+
+export const bytes = (value: Maybe) => scaled(value, { B: 1, kB: 1e3, MB: 1e6, GB: 1e9, TB: 1e12 });
+
+export const duration = (ms: Maybe) => scaled(ms, { ms: 1, s: 1e3, min: 6e4, h: 36e5, d: 864e5 });
+
+export const sum = (values: number[]) => values.reduce((all, value) => all + value, 0);
+
+function scaled(value: Maybe, units: Record<string, number>): string {
+  if (value == null) return "–";
+  const [name, size] = Object.entries(units).reduce((best, unit) =>
+    value >= unit[1] ? unit : best,
+  );
+  return `${Number((value / size).toPrecision(3))} ${name}`;
+}
