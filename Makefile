@@ -8,13 +8,13 @@ SHELL := bash
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
-  sim zoo bench bench-peers microbench fmt lint verify
+  test-http sim zoo bench bench-http bench-peers microbench fmt lint verify
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile
 	@echo 'arguments: make sim ARGS="--seed 42", make demo ARGS="--help"'
 
-deps: ## check and install what a build needs, build RocksDB once
+deps: ## check and install what a build needs, build RocksDB and the console
 	@bash scripts/deps.sh
 
 build: deps ## release binaries: quipud (node) and quipu (command line)
@@ -66,6 +66,10 @@ test-kafka: deps ## compare answers with a real Kafka broker, and migrate from i
 	cargo build --locked --workspace --bins
 	python3 scripts/kafka $(TARGET_DIR)/debug $(ARGS) || [ $$? = 77 ]
 
+test-http: deps ## the HTTP API, its clients and the console; ARGS go to pytest
+	cargo build --locked --workspace --bins
+	QUIPU_BIN=$(TARGET_DIR)/debug bash scripts/scenes.sh $(ARGS)
+
 sim: deps ## simulate a cluster under faults; ARGS go to quipu-sim
 	cargo sim $(ARGS)
 
@@ -91,6 +95,9 @@ bench: dist ## measure a local cluster and its disk, about five minutes
 	$(QUIPU_BENCH) read --mode ends --level linearizable --readers 16 $(ARGS)
 	$(QUIPU_BENCH) failover --rounds 5 $(ARGS)
 	$(QUIPU_BENCH) idle --partitions 300 --seconds 10 $(ARGS)
+
+bench-http: build ## the HTTP API beside gRPC, about two minutes
+	QUIPU_BIN=$(TARGET_DIR)/release bash scripts/scenes.sh --bench
 
 # The peers' software comes by the package managers that are there, into the user's cache directory.
 bench-peers: dist ## the same load on Quipu, NATS JetStream and Kafka, about half an hour

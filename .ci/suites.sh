@@ -4,6 +4,9 @@
 # Name, seconds on two cores, and a pattern of the paths whose change selects the suite. A suite
 # whose seconds are `full` compiles a whole node, so only --full or its name runs it.
 readonly SUITES=(
+  "console          120  ^(node/(console|gateway|http)|client/(scenes|typescript))/"
+  "openapi           90  ^node/(gateway|http)/"
+  "client-packages  100  ^client/(python|typescript)/"
   "fuzz              90  ^(node/(fuzz|kafka|storage)/|lib/tls/|scripts/fuzz)"
   "kafka-compare     30  ^(node/kafka|scripts/kafka)/"
   "power-cuts       100  ^node/storage/"
@@ -100,6 +103,14 @@ suite_power_cuts() {
   [ "$status" != 3 ] || status=$CANNOT_RUN
   return "$status"
 }
+
+scenes() {
+  env SEED="$SEED" QUIPU_BIN="$BIN" bash scripts/scenes.sh "$@"
+}
+
+suite_console() { scenes test_console.py; }
+suite_openapi() { scenes test_openapi.py -rP; }
+suite_client_packages() { scenes test_packages.py; }
 
 python_suite() {
   need python3 --version

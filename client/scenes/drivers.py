@@ -1,0 +1,170 @@
+"""The three clients behind one interface, so that each scene is written once.
+
+A driver has the calls of the blocking Python client, and returns plain dictionaries. Also:
+
+- `read(topic)` returns a list, and `follow(topic, count)` the first events.
+- `consume(topic, count, then)` takes events in a group. At the last, its handler will "stop" or
+  "fail"; with "dawdle" it takes 0.3 s for each.
+- `increment(topic, key)` appends the next number through a repository.
+"""
+
+import asyncio
+import dataclasses
+import json
+import os
+import re
+import ssl
+import subprocess
+import time
+import warnings
+from contextlib import suppress
+from datetime import datetime
+from functools import partial
+from itertools import islice
+
+import quipu
+import quipu.aio
+
+from cluster import ROOT
+
+
+class HandlerError(Exception):
+    pass
+
+
+class Blocking:
+    module = quipu
+
+    def __init__(self, urls, authority=None, **options):
+        context = authority and ssl.create_default_context(cafile=authority)
+        self.client = self.module.Client(urls, ssl=context, **options)
+
+    def __getattr__(self, name):
+        own = getattr(type(self), f"_{name}", None)
+        call = partial(own, self) if own else getattr(self.client, name)
+        return lambda *args, **options: plain(self.finish(call(*args, **options)))
+
+    def finish(self, result):
+        return result
+
+    def _read(self, topic, **options):
+        return list(self.client.read(topic, **options))
+
+    def _follow(self, topic, count, **options):
+        return list(islice(self.client.follow(topic, **options), count))
+
+    def _consume(self, topic, count, then, **options):
+        taken = []
+        with suppress(HandlerError), quipu.Consumer(self.client, topic, **options) as events:
+            while not handle(taken, next(events), count, then):
+                pass
+        return taken
+
+    def _increment(self, topic, key):
+        counters = self.module.Repository(self.client, topic, 0, lambda _, event: event.data)
+        return counters.execute(key, lambda count: [quipu.NewEvent("counted", count + 1)])
+
+
+class Asyncio(Blocking):
+    module = quipu.aio
+
+    def __init__(self, *args, **options):
+        super().__init__(*args, **options)
+        self.loop = asyncio.new_event_loop()
+
+    def finish(self, result):
+        return self.loop.run_until_complete(result)
+
+    def close(self):
+        self.finish(self.client.close())
+        self.loop.close()
+
+    async def _read(self, topic, **options):
+        return [event async for event in self.client.read(topic, **options)]
+
+    async def _follow(self, topic, count, **options):
+        events = self.client.follow(topic, **options)
+        return [await anext(events) for _ in range(count)]
+
+    async def _consume(self, topic, count, then, **options):
+        taken = []
+        with suppress(HandlerError):
+            async with quipu.aio.Consumer(self.client, topic, **options) as events:
+                while not handle(taken, await anext(events), count, then):
+                    pass
+        return taken
+
+
+class TypeScript:
+    def __init__(self, urls, authority=None, **options):
+        program = ROOT / "client/typescript/dist/test/driver.js"
+        self.process = subprocess.Popen(
+            ["node", program, ",".join(urls), json.dumps(typescript_options(options))],
+            env=os.environ | {"NODE_EXTRA_CA_CERTS": str(authority or "")},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+
+    def __getattr__(self, name):
+        return partial(self.call, camel(name))
+
+    def call(self, *args, **options):
+        line = json.dumps([*args, typescript_options(options)], default=to_typescript)
+        print(line, file=self.process.stdin, flush=True)
+        answer = json.loads(self.process.stdout.readline(), object_hook=of_typescript)
+        if "error" in answer:
+            raise getattr(quipu, answer["error"])(answer["problem"])
+        for warning in answer["warnings"]:
+            warnings.warn(warning, quipu.QuipuWarning, stacklevel=1)
+        return answer.get("result")
+
+    def close(self):
+        self.process.kill()
+        self.process.communicate()
+
+
+def handle(taken, event, count, then):
+    time.sleep(0.3 if then == "dawdle" else 0)
+    taken.append(event)
+    if len(taken) == count and then == "fail":
+        raise HandlerError
+    return len(taken) == count
+
+
+def plain(result):
+    if isinstance(result, list):
+        return [plain(item) for item in result]
+    return dataclasses.asdict(result) if dataclasses.is_dataclass(result) else result
+
+
+def camel(name):
+    return re.sub("_(.)", lambda match: match[1].upper(), name)
+
+
+def typescript_options(options):
+    return dict(
+        (f"{camel(name)}Ms", value * 1000) if name.endswith("timeout") else (camel(name), value)
+        for name, value in options.items()
+    )
+
+
+def to_typescript(value):
+    if isinstance(value, bytes):
+        return {"bytes": value.hex()}
+    if isinstance(value, datetime):
+        return value.isoformat()
+    return {camel(name): it for name, it in vars(value).items() if it is not None or name == "data"}
+
+
+def of_typescript(value):
+    if "causationId" in value:
+        value["causation_id"] = value.pop("causationId")
+        value["correlation_id"] = value.pop("correlationId")
+        return {
+            "version": None,
+            "error": None,
+            **value,
+            "time": datetime.fromisoformat(value["time"]),
+        }
+    return bytes.fromhex(value["bytes"]) if "bytes" in value else value

@@ -1,0 +1,219 @@
+"""What the blocking, the asyncio and the TypeScript client must all do, against real nodes."""
+
+import json
+import multiprocessing
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from datetime import UTC, datetime
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+import quipu
+from quipu import NewEvent
+
+from cluster import AIRCRAFT, FLIGHT, LATE, until
+from drivers import Asyncio, Blocking, TypeScript
+
+
+@pytest.fixture(params=[Blocking, Asyncio, TypeScript])
+def connect(request, cluster):
+    with ExitStack() as clients:
+        yield lambda urls=cluster.urls, **options: clients.enter_context(
+            closing(request.param(urls, **options))
+        )
+
+
+def data(events):
+    return [event["data"] for event in events]
+
+
+def numbers(count):
+    return [NewEvent("counted", number) for number in range(count)]
+
+
+@contextmanager
+def losing_answers(cluster):
+    """Yields the URL of a proxy that passes each POST to a node, and drops the response."""
+
+    class Proxy(BaseHTTPRequestHandler):
+        def do_POST(self):
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            cluster.http.urlopen(
+                "POST", cluster.urls[0] + self.path, body=body, headers=dict(self.headers)
+            )
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+        threading.Thread(target=proxy.serve_forever, args=[0.01], daemon=True).start()
+        yield f"http://127.0.0.1:{proxy.server_port}"
+        proxy.shutdown()
+
+
+def test_the_flights_give_what_the_command_line_gives(cluster, flights, connect):
+    client, topic = connect(), cluster.topic(6, events="indexed", ids="unique")
+    client.append(topic, [json.loads(line) for line in flights.splitlines()])
+
+    late = cluster.lines("read", "flights", "--where", LATE, form="cloudevents")
+    assert len(late) > 1
+    assert {it["id"]: it["data"] for it in client.read(topic, where=LATE)} == {
+        it["id"]: it["data"] for it in late
+    }
+    traced = [
+        (it["id"], it["partition"], it["offset"]) for it in client.trace(FLIGHT, topics=[topic])
+    ]
+    expected = cluster.lines("trace", FLIGHT, "--topic", "flights")
+    assert traced == [(it["id"], it["partition"], it["offset"]) for it in expected]
+    assert data(client.get(FLIGHT, topics=[topic])) == data(
+        cluster.lines("get", FLIGHT, "--topic", "flights", form="cloudevents")
+    )
+    [state] = cluster.lines("state", "flights", "--key", AIRCRAFT, "--at", "2013-01-04")
+    assert (
+        client.state(topic, AIRCRAFT, at=datetime(2013, 1, 4, tzinfo=UTC)) | {"key": AIRCRAFT}
+        == state
+    )
+    cluster.call("DELETE", f"topics/{topic}")
+
+
+def test_errors_have_types(cluster, connect):
+    client, topic = connect(), cluster.topic()
+    assert client.append(topic, numbers(2), key="k", expected_version=0)["version"] == 2
+    with pytest.raises(quipu.ConflictError) as conflict:
+        client.append(topic, NewEvent("late"), key="k", expected_version=0)
+    assert (conflict.value.version, conflict.value.may_have_happened) == (2, False)
+    assert client.load(topic, "other") == {"events": [], "version": 0}
+    with pytest.raises(quipu.NotFoundError):
+        client.state(topic, "other")
+    with pytest.raises(quipu.NotFoundError, match="UNKNOWN_TOPIC"):
+        client.read("nowhere")
+    with pytest.raises(quipu.QuipuError, match="INVALID_ARGUMENT"):
+        client.read(topic, where="type ==")
+    with pytest.warns(quipu.QuipuWarning, match="never applied"):
+        client.state(topic, "k", fold="n = state.missing")
+    client.append(topic, NewEvent("t", {"amount": 1}))
+    with pytest.warns(quipu.QuipuWarning, match="lack a field"):
+        assert client.read(topic, where="data.amuont > 0") == []
+
+
+def test_an_unusual_event_does_not_block_its_page(cluster):
+    topic, deep = cluster.topic(1), '{"a":' * 2000 + "1" + "}" * 2000
+    cluster.call("POST", f"topics/{topic}/events", f"{deep} {'9' * 5000} 1".encode())
+    events = list(quipu.Client(cluster.urls).read(topic))
+    assert [event.data for event in events] == [deep, 10**5000 - 1, 1]
+    assert "levels" in events[0].error
+
+
+def test_keys_and_data_come_back_as_they_were(cluster, connect):
+    client, topic = connect(), cluster.topic()
+    keys = ["", ".", "..", "-", "a/b", "a%2Fb", "a+b c?#&", "grüß 🙂", "a\\b\n", b"\xff\x00"]
+    values = [
+        2**64 - 1,
+        {"n": -(2**63), "__proto__": 1},
+        '"9007199254740993',
+        0.1,
+        None,
+        b"\xff",
+        b"1",
+    ]
+    for key in keys:
+        client.append(topic, [NewEvent("t", it) for it in values], key=key, expected_version=0)
+        events = client.load(topic, key)["events"]
+        assert data(events) == values
+        assert {event["key"] for event in events} == {key}
+
+
+def test_reads_and_loads_go_on_over_pages(cluster, connect):
+    client, topic = connect(), cluster.topic()
+    client.append(topic, numbers(2500), key="k")
+    assert data(client.read(topic)) == list(range(2500))
+    loaded = client.load(topic, "k", after=100)["events"]
+    assert [(it["data"], it["version"]) for it in loaded] == [(n, n + 1) for n in range(100, 2500)]
+
+
+def test_an_effect_is_traced_to_its_cause_in_another_topic(cluster, connect):
+    client, topics = connect(), [cluster.topic(1, events="indexed") for _ in range(2)]
+    time = datetime(2020, 1, 2, 3, 4, 5, 678901, UTC)
+    client.append(topics[0], NewEvent("asked", time=time, extensions={"tenant": "a"}))
+    [cause] = client.read(topics[0])
+    assert (cause["time"], cause["headers"]["ce_tenant"]) == (time, "a")
+    [effect] = client.append(topics[1], NewEvent("done", caused_by=quipu.Event(**cause)))["events"]
+    trace = [(it["type"], it["causation_id"]) for it in client.trace(effect["id"])]
+    assert trace == [("asked", None), ("done", cause["id"])]
+
+
+@pytest.mark.parametrize("ids", [None, "unique"])
+def test_an_append_whose_answer_is_lost_is_stored_once(cluster, connect, ids):
+    topic = cluster.topic(ids=ids)
+    with losing_answers(cluster) as proxy:
+        urls = [proxy, cluster.urls[1]]
+        assert connect(urls).append(topic, numbers(2), key="k", expected_version=0)["version"] == 2
+        assert all(it["duplicate"] for it in connect(urls).append(topic, numbers(5))["events"])
+        with pytest.raises(quipu.UnavailableError) as unknown:
+            connect([proxy], timeout=1).append(topic, NewEvent("t", 9))
+    assert unknown.value.may_have_happened
+    assert sorted(data(connect().read(topic))) == [0, 0, 1, 1, 2, 3, 4, 9]
+
+
+def test_nobody_notices_that_the_node_of_all_clients_is_killed(cluster, connect):
+    topic, writers, each = cluster.topic(1), 4, 25
+    leader = (
+        until(lambda: cluster.call("GET", f"topics/{topic}/partitions")["partitions"][0]["leader"])
+        - 1
+    )
+    urls = cluster.urls[leader:] + cluster.urls[:leader]
+    expected = list(range(1, writers * each + 2))
+
+    def write(client):
+        return [client.increment(topic, "k") for _ in range(each)]
+
+    threads = ThreadPoolExecutor(writers + 2)
+    followed = threads.submit(connect(urls).follow, topic, len(expected))
+    consumed = threads.submit(connect(urls).consume, topic, len(expected), "stop", group=topic)
+    written = [threads.submit(write, connect(urls)) for _ in range(writers)]
+    until(lambda: cluster.call("GET", f"topics/{topic}/keys/k/events")["version"] > 5)
+    with cluster.killed(leader):
+        versions = [version for writer in written for version in writer.result(60)]
+        assert sorted([*versions, connect(urls).increment(topic, "k")]) == expected
+        assert data(followed.result(60)) == data(consumed.result(60)) == expected
+
+
+def test_a_group_goes_on_after_the_last_event_that_was_handled(cluster, connect):
+    client, topic = connect(), cluster.topic()
+    client.append(topic, numbers(20), key="k")
+    options = {"group": topic, "where": "data % 2 == 0"}
+    assert data(client.consume(topic, 2, "stop", **options)) == [0, 2]
+    assert data(client.consume(topic, 2, "fail", **options)) == [4, 6]
+    assert data(client.consume(topic, 7, "stop", **options)) == list(range(6, 20, 2))
+    group = cluster.call("GET", f"groups/{topic}")
+    assert (group["members"], [it["lag"] for it in group["partitions"]]) == ([], [0, 0, 0])
+
+
+def test_a_page_may_take_longer_than_the_session(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    client.append(topic, numbers(16))
+    assert data(client.consume(topic, 15, "dawdle", group=topic, session_timeout=3)) == list(
+        range(15)
+    )
+    assert data(client.consume(topic, 1, "stop", group=topic)) == [15]
+
+
+def test_logins_and_certificates_are_checked(secure, connect):
+    topic, trusting = secure.topic(), {"urls": secure.urls, "authority": secure.authority}
+    connect(**trusting, user="root", password="pässword").append(topic, NewEvent("t", 1))
+    assert data(connect(**trusting, token=secure.quipu("token", "add", "root")).read(topic)) == [1]
+    with pytest.raises(quipu.AccessError):
+        connect(**trusting).read(topic)
+    with pytest.raises(quipu.QuipuError, match="certificate") as untrusted:
+        connect(secure.urls).read(topic)
+    assert not isinstance(untrusted.value, quipu.UnavailableError)
+
+
+def test_a_forked_python_process_does_not_repeat_the_keys_of_its_parent(cluster):
+    client, topic = quipu.Client(cluster.urls), cluster.topic(1)
+    client.append(topic, NewEvent("before"))
+    child = multiprocessing.get_context("fork").Process(
+        target=client.append, args=(topic, NewEvent("child"))
+    )
+    child.start()
+    child.join(60)
+    client.append(topic, NewEvent("parent"))
+    assert [event.type for event in client.read(topic)] == ["before", "child", "parent"]

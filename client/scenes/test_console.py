@@ -1,0 +1,214 @@
+"""The console in Chromium. With `SCREENSHOTS=FOLDER`, each view is saved there in both themes."""
+
+import os
+import re
+import shutil
+import threading
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+from playwright.sync_api import expect, sync_playwright
+
+from cluster import AIRCRAFT, BIN, FLIGHT, LATE, ROOT, Cluster, run, until
+
+expect.set_options(timeout=30_000)
+
+
+@pytest.fixture(scope="module")
+def browser():
+    with sync_playwright() as playwright:
+        rules = "--host-resolver-rules=MAP *.example 127.0.0.1"
+        yield playwright.chromium.launch(executable_path=shutil.which("chromium"), args=[rules])
+
+
+@pytest.fixture
+def page(browser):
+    """Fails a scene on a script's error, and on anything that the content policy blocks."""
+    faults = []
+    with browser.new_context(
+        ignore_https_errors=True, viewport={"width": 1280, "height": 800}
+    ) as context:
+        page = context.new_page()
+        page.on("pageerror", lambda error: faults.append(error))
+        page.on("console", lambda it: "Content Security" in it.text and faults.append(it.text))
+        yield page
+    assert faults == []
+
+
+def save(page, name):
+    if folder := os.environ.get("SCREENSHOTS"):
+        page.evaluate("document.activeElement.blur()")
+        for scheme in ["dark", "light"]:
+            page.emulate_media(color_scheme=scheme)
+            page.screenshot(path=f"{folder}/{name}-{scheme}.png")
+
+
+def link(page, name):
+    page.get_by_role("link", name=name, exact=True).first.press("Enter")
+
+
+def enter(page, label, text):
+    page.get_by_label(label).fill(text)
+    page.get_by_label(label).press("Enter")
+
+
+def test_the_first_view_is_small_and_shows_a_killed_node(cluster, page):
+    topic, requests = cluster.topic(), []
+    page.on("requestfinished", lambda request: requests.append(request))
+    page.goto(cluster.urls[0])
+    expect(page.locator("h1")).to_have_text("The cluster is healthy")
+    assert all(request.url.startswith(cluster.urls[0]) for request in requests)
+    assert sum(request.sizes()["responseBodySize"] for request in list(requests)) <= 300_000
+    with cluster.killed(2):
+        expect(page.locator("tbody tr").nth(2)).to_contain_text("down")
+        expect(page.locator("h1")).to_contain_text("needs attention")
+        path, p99 = f"topics/{topic}/events", page.get_by_text("p99")
+        until(lambda: cluster.call("POST", path, {}) and re.search(r"\d m?s", p99.inner_text()))
+        save(page, "overview")
+    with cluster.killed(0):
+        expect(page.get_by_role("alert").first).to_contain_text("UNREACHABLE")
+    expect(page.locator("h1")).to_have_text("The cluster is healthy")
+
+
+def test_the_flights_can_be_explored_by_keyboard(cluster, flights, page):
+    page.goto(f"{cluster.urls[1]}/#/topics?name=flights")
+    link(page, "flights")
+    expect(page.locator("tbody tr")).to_have_count(50)
+    page.locator("summary").nth(2).press("Enter")
+    expect(page.locator("details[open]")).to_contain_text("origin: ")
+    save(page, "events")
+    enter(page, "Filter", LATE)
+    page.reload()
+    expect(page.locator("tbody tr")).to_have_count(
+        len(cluster.lines("read", "flights", "--where", LATE))
+    )
+    enter(page, "Filter", "type ==")
+    expect(page.get_by_role("alert")).to_contain_text("INVALID_ARGUMENT")
+    link(page, "Partitions")
+    expect(page.locator("tbody tr")).to_have_count(6)
+    save(page, "partitions")
+
+    link(page, "Keys")
+    enter(page, "Key", AIRCRAFT)
+    for key in ["Home", "ArrowRight", "ArrowRight"]:
+        page.get_by_role("slider").press(key)
+    expect(page).to_have_url(re.compile("version=3$"))
+    changes = cluster.lines("diff", "flights", "--key", AIRCRAFT, "--from", 2, "--to", 3)
+    fields = page.locator("section", has_text="Changed by").locator("td:first-child")
+    expect(fields).to_have_text([".".join(change["path"]) for change in changes])
+    save(page, "key")
+
+    enter(page, "Event id", FLIGHT)
+    expect(page.locator(".graph a b")).to_have_text(
+        [it["type"] for it in cluster.lines("trace", FLIGHT)]
+    )
+    save(page, "trace")
+    page.locator(".graph [aria-current=true]").press("Enter")
+    expect(page.locator(".json")).to_contain_text(f'id: "{FLIGHT}"')
+    save(page, "event")
+
+
+def test_appended_markup_stays_text_and_is_followed_through_a_failover(cluster, page):
+    topic, markup = cluster.topic(1), "<img src=x onerror=fail()>/../#&"
+    page.goto(f"{cluster.urls[0]}/#/topic?topic={topic}&tab=Append")
+    page.get_by_label("Data").fill(f'{{"n": 18446744073709551615, "{markup}": 1.00}}')
+    page.get_by_label("Type").fill(markup)
+    page.get_by_label("Key").fill(markup)
+    page.get_by_role("button", name="Append").dblclick(delay=150)
+    expect(page.get_by_role("status")).to_have_text("Appended to partition 0 at offset 0.")
+    save(page, "append")
+    leader = cluster.call("GET", f"topics/{topic}/partitions")["partitions"][0]["leader"] - 1
+    page.goto(f"{cluster.urls[leader - 1]}/#/topic?topic={topic}&live=1")
+    expect(page.locator("summary")).to_contain_text(re.compile(r"18446744073709551615.*1\.00"))
+    with cluster.killed(leader):
+        cluster.quipu("append", topic, input="later\n")
+        expect(page.locator("tbody tr")).to_contain_text(["later", markup])
+    link(page, markup)
+    expect(page.locator(".json")).to_contain_text("n: 18446744073709551615")
+    expect(page.locator("main img")).to_have_count(0)
+
+    link(page, topic)
+    link(page, "Settings")
+    enter(page, "to confirm", "yes")
+    expect(page.get_by_role("button", name="Delete")).to_be_disabled()
+    save(page, "settings")
+    enter(page, "to confirm", topic)
+    expect(page.locator("h1")).to_have_text("Topics")
+    assert cluster.send("GET", f"topics/{topic}").status == 404
+
+
+def test_a_seek_is_previewed_and_confirmed(cluster, flights, page):
+    cluster.call("POST", "groups/delays/seek", {"topic": "flights", "to": "-10"})
+    page.goto(f"{cluster.urls[0]}/#/groups")
+    expect(page.locator("tr", has_text="delays")).to_contain_text("Lag: 60 records")
+    link(page, "delays")
+    seek = page.get_by_role("region", name="Seek")
+    enter(seek, "Position", "-3")
+    expect(seek.get_by_text("skips 7")).to_have_count(6)
+    assert cluster.call("GET", "groups/delays")["partitions"][0]["lag"] == 10
+    save(page, "group")
+    enter(seek, "to confirm", "delays")
+    expect(page.locator("h2").first).to_contain_text("Lag: 18 records")
+
+
+def test_a_key_with_100000_events_shows_any_version(cluster, page):
+    topic = cluster.topic(1)
+    cluster.quipu(
+        "append", topic, "--key", "k", input="".join(f'{{"n":{n + 1}}}\n' for n in range(100_000))
+    )
+    page.goto(f"{cluster.urls[0]}/#/key?topic={topic}&key=k&version=54321")
+    expect(page.locator(".json")).to_contain_text("n: 54321")
+    expect(page.get_by_text("54,321 to 54,340 of 100,000")).to_be_visible()
+
+
+def test_access_needs_the_users_own_login(secure, page):
+    page.goto(f"{secure.urls[0]}/#/access")
+    page.get_by_label("User").fill("root")
+    enter(page, "Password", "wrong")
+    expect(page.get_by_text("The login is unknown")).to_be_visible()
+    page.get_by_label("User").fill("root")
+    enter(page, "Password", "pässword")
+    expect(page.get_by_role("cell", name="topic:_audit", exact=True)).to_be_visible()
+    link(page, "Follow live")
+    expect(page.locator("tr", has_text="password of root").first).to_contain_text("failed")
+    save(page, "access")
+    page.get_by_role("button", name="Log out").press("Enter")
+    expect(page.locator("h1")).to_have_text("Log in")
+
+
+def test_only_a_listed_site_can_use_the_cluster_from_a_browser(page, tmp_path):
+    files = partial(SimpleHTTPRequestHandler, directory=ROOT / "client/typescript/dist/src")
+    with ThreadingHTTPServer(("127.0.0.1", 0), files) as site:
+        threading.Thread(target=site.serve_forever, daemon=True).start()
+        listed, other = (f"http://{name}.example:{site.server_port}" for name in ["app", "other"])
+        with Cluster(tmp_path, "-n", 1, QUIPUD_API_ORIGINS=listed) as cluster:
+            [url], topic = cluster.urls, cluster.topic(1)
+            page.goto(other)
+            page.evaluate(
+                "url => fetch(url, {method: 'POST', mode: 'no-cors', body: 'x'}).catch(String)",
+                f"{url}/v1/topics/{topic}/events",
+            )
+            assert page.goto(url.replace("127.0.0.1", "other.example") + "/v1/topics").status == 403
+            page.goto(listed)
+            script = """async ([url, topic]) => {
+                const client = new (await import("./index.js")).Client(url);
+                await client.append(topic, {type: "listed"}, {key: "k", expectedVersion: 0});
+                const stream = new EventSource(`${url}/v1/topics/${topic}/follow`);
+                return new Promise((got) => (stream.onmessage = ({data}) => got(JSON.parse(data))));
+            }"""
+            first = page.evaluate(script, [url, topic])
+            assert (first["type"], first["offset"]) == ("listed", 0)
+        site.shutdown()
+
+
+def test_the_demo_ends_with_a_console_that_has_the_killed_node_and_the_flights(page, tmp_path):
+    try:
+        url = run(BIN / "quipu", "--dir", tmp_path, "demo", "--keep", "--seconds", "3").split()[-1]
+        page.goto(url)
+        expect(page.get_by_text("● down")).to_have_count(1)
+        enter(page, "Event id", FLIGHT)
+        expect(page.locator(".graph [aria-current=true]")).to_contain_text("flights")
+    finally:
+        for folder in tmp_path.glob("quipu-demo-*"):
+            run(BIN / "quipu", "--dir", folder, "cluster", "down", "--delete-data")

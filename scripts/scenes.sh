@@ -1,0 +1,67 @@
+#!/usr/bin/env bash
+# Tests the HTTP API, its two clients and the console against real nodes (make test-http).
+#
+#   scripts/scenes.sh [ARGUMENT...]   runs pytest in client/scenes, on the programs in $QUIPU_BIN
+#   scripts/scenes.sh --lint          runs the linters and type checkers of all these
+#   scripts/scenes.sh --bench         runs client/scenes/bench.py
+#
+# Exits with 77 if the machine lacks a program that it can't install.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+readonly REQUIREMENTS=client/scenes/requirements.txt
+VENV=${XDG_CACHE_HOME:-$HOME/.cache}/quipu/scenes-$(cksum <"$REQUIREMENTS" | cut -d ' ' -f 1)
+QUIPU_BIN=$(realpath -m "${QUIPU_BIN:-target/debug}")
+export QUIPU_BIN PYTHONPATH=$PWD/client/python PYTHONDONTWRITEBYTECODE=1
+
+# Installs the Debian package $1 unless the rest of the arguments is a command that works.
+need() {
+  "${@:2}" >/dev/null 2>&1 && return
+  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
+    apt-get update -qq
+    DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends "$1" >/dev/null
+  else
+    echo "$1 is not installed"
+    exit 77
+  fi
+}
+
+npm_install() {
+  if [ ! "$1/node_modules/.bin" -nt "$1/package-lock.json" ] || [ ! -e "$1/node_modules/eslint" ]
+  then
+    npm --prefix "$1" ci --include=dev --ignore-scripts --no-audit --no-fund --loglevel=error
+  fi
+}
+
+need npm npm --version
+need curl curl --version
+need jq jq --version
+need python3-venv python3 -c 'import ensurepip'
+if [ ! -e "$VENV/installed" ]; then
+  python3 -m venv "$VENV"
+  "$VENV/bin/pip" install --quiet --disable-pip-version-check --requirement "$REQUIREMENTS"
+  touch "$VENV/installed"
+fi
+PATH=$VENV/bin:$PATH
+npm_install client/typescript
+npm --prefix client/typescript run --silent prepare
+
+case ${1:-} in
+  --lint)
+    ruff check --no-cache client/python client/scenes
+    ruff format --no-cache --check client/python client/scenes
+    (cd client/python && PYTHONPATH='' mypy --cache-dir=/dev/null .)
+    npm_install node/console
+    npm --prefix client/typescript run lint
+    npm --prefix node/console run lint
+    ;;
+  --bench)
+    need wrk command -v wrk
+    python client/scenes/bench.py
+    ;;
+  *)
+    if [[ $* != *.py* || $* == *console* ]]; then need chromium chromium --version; fi
+    cd client/scenes
+    pytest "$@"
+    ;;
+esac
