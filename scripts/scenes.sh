@@ -43,6 +43,8 @@ if [ ! -e "$VENV/installed" ]; then
   touch "$VENV/installed"
 fi
 PATH=$VENV/bin:$PATH
+# Debian 12 has Node.js 18, where `crypto` is not global by default.
+if [[ $(node --version) == v18.* ]]; then export NODE_OPTIONS=--experimental-global-webcrypto; fi
 npm_install client/typescript
 npm --prefix client/typescript run --silent prepare
 
