@@ -138,6 +138,17 @@ def test_appended_markup_stays_text_and_is_followed_through_a_failover(cluster, 
     assert cluster.send("GET", f"topics/{topic}").status == 404
 
 
+def test_a_new_view_has_the_focus_as_soon_as_it_appears(cluster, page):
+    page.goto(cluster.urls[0])
+    focused = page.evaluate("""() => new Promise((resolve) => {
+        const report = () => document.querySelector("h1")?.textContent === "Topics"
+            && resolve(document.activeElement.tagName);
+        new MutationObserver(report).observe(document.body, { childList: true, subtree: true });
+        location.hash = "#/topics";
+    })""")
+    assert focused == "MAIN"
+
+
 def test_a_seek_is_previewed_and_confirmed(cluster, flights, page):
     cluster.call("POST", "groups/delays/seek", {"topic": "flights", "to": "-10"})
     page.goto(f"{cluster.urls[0]}/#/groups")

@@ -1,6 +1,6 @@
 // A view and all its settings are in the URL's fragment, `#/view?name=value`, so it can be shared.
 
-import { useEffect, useState } from "preact/hooks";
+import { useLayoutEffect, useState } from "preact/hooks";
 
 export type Params = Record<string, string | undefined>;
 type NewParams = Record<string, string | number | null | undefined>;
@@ -19,7 +19,7 @@ export function changed(params: NewParams): string {
 
 export function useAddress() {
   const [address, setAddress] = useState(current);
-  useEffect(() => addEventListener("hashchange", () => setAddress(current())), []);
+  useLayoutEffect(() => addEventListener("hashchange", () => setAddress(current())), []);
   return address;
 }
 

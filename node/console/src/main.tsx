@@ -1,7 +1,7 @@
 // The console's frame: navigation, the login, and the view that the address names.
 
 import { type ComponentType, render } from "preact";
-import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
+import { useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { href, type Params, useAddress } from "./address";
 import { login, setLogin } from "./api";
 import { Field, Form } from "./form";
@@ -36,8 +36,9 @@ function Console() {
   const item = VIEWS.get(view)?.[1];
   const { key, key_base64, id, topic, group } = params;
   const subject = [key ?? key_base64, id, topic, group, view, "Quipu"].filter(Boolean).join(" · ");
-  useEffect(() => addEventListener("unauthenticated", () => setNeedsLogin(true)), []);
-  useEffect(() => {
+  useLayoutEffect(() => addEventListener("unauthenticated", () => setNeedsLogin(true)), []);
+  // BEFORE the view is painted: later, this would take the focus from where the user has put it.
+  useLayoutEffect(() => {
     document.title = subject;
     scrollTo(0, 0);
     if (view) main.current?.focus({ preventScroll: true });
