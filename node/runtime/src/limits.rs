@@ -92,7 +92,7 @@ pub const SCRAPE_FILES_MAX: usize = 100_000;
 pub const CALLS_AT_ONCE_MAX: usize = 10_000;
 /// Open client streams (append, follow); further ones get OVERLOADED.
 pub const STREAMS_OPEN_MAX: usize = 10_000;
-/// Size of a consumer group request (6 MiB): the largest commit, plus a margin. A repeated field
+/// Size of a consumer group request (6 MiB): 1,000 offsets with full metadata. A repeated field
 /// can take forty times its encoded size in memory, so the limit is tight.
 pub const GROUPS_REQUEST_BYTES_MAX: usize = 6 << 20;
 /// Bytes of an administrative request (1 MiB).
@@ -135,17 +135,14 @@ pub const FETCH_BYTES_MAX: usize = 8 << 20;
 pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(30);
 /// How often a waiting linearizable or bounded fetch passes its read barrier again.
 pub const FETCH_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Group offsets in one commit: a member of a group over 1,000 partitions commits them all.
-pub const GROUP_OFFSETS_PER_COMMIT_MAX: usize = 1_000;
+/// Group offsets in one commit: more than a topic has partitions, so that a seek moves them all.
+pub const GROUP_OFFSETS_PER_COMMIT_MAX: usize = node_core::limits::COMMIT_OFFSETS_MAX;
 /// Size of the metadata text of a committed offset (4 KiB), as documented in the API.
 pub const GROUP_OFFSET_METADATA_BYTES_MAX: usize = 4 << 10;
 
 // A response may hold FETCH_BYTES_MAX plus one more batch.
 const _: () = assert!(FETCH_BYTES_MAX + BATCH_BYTES_MAX < MESSAGE_BYTES_MAX);
-const _: () = assert!(
-    GROUP_OFFSETS_PER_COMMIT_MAX * (GROUP_OFFSET_METADATA_BYTES_MAX + 512)
-        < GROUPS_REQUEST_BYTES_MAX
-);
+const _: () = assert!(GROUP_OFFSETS_PER_COMMIT_MAX * 512 < GROUPS_REQUEST_BYTES_MAX);
 
 // The log of a group.
 

@@ -131,7 +131,8 @@ async fn names_and_sizes_are_checked() {
     let send = async |request| node.groups().commit_offsets(request).await;
     assert_rejected(send(commit("", vec![offset(0, 1)])).await, invalid, "group: ");
     assert_rejected(send(commit("a\nb", vec![offset(0, 1)])).await, invalid, "group: ");
-    assert_rejected(send(commit("g", vec![offset(0, 1); 1_001])).await, invalid, "at most 1000");
+    assert_rejected(send(commit("g", vec![offset(0, 1); 10_001])).await, invalid, "at most 10000");
+    send(commit("widest", vec![offset(0, 0); 4_096])).await.unwrap();
     let wrong = v1::GroupOffset { topic: "a b".to_owned(), ..offset(0, 1) };
     assert_rejected(send(commit("g", vec![wrong])).await, invalid, "topic: ");
     let long = v1::GroupOffset { metadata: Some("x".repeat(4_097)), ..offset(0, 1) };
