@@ -130,7 +130,7 @@ impl Client {
         Ok(ProducerIdentity { id: response.producer_id, epoch, sequence_first: 0 })
     }
 
-    fn build(
+    pub(crate) fn build(
         &self,
         records: Vec<AppendRecord>,
         options: &AppendOptions,
@@ -151,7 +151,7 @@ impl Client {
     }
 }
 
-fn conflict_or(error: CallError, expected: Option<u64>) -> AppendError {
+pub(crate) fn conflict_or(error: CallError, expected: Option<u64>) -> AppendError {
     let key = error.detail.as_ref().and_then(|detail| detail.key_version.as_ref());
     if let Some(actual) = key
         && error.is(ErrorCode::KeyVersionConflict)

@@ -8,6 +8,7 @@ use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use crate::admin::Admin;
+use crate::atomic::IdleProducers;
 use crate::calls::CallPolicy;
 use crate::config::{Backoff, ClientConfig, Clock};
 use crate::connections::Connections;
@@ -51,6 +52,7 @@ pub(crate) struct Shared {
     pub(crate) left_out: LeftOutListener,
     routing: Arc<Mutex<Routing>>,
     rng: Mutex<fastrand::Rng>,
+    pub(crate) idle_producers: Arc<IdleProducers>,
     /// Held during a topic metadata refresh, so that all calls that lost the same leader share one
     /// request.
     pub(crate) refreshing: Arc<tokio::sync::Mutex<()>>,
@@ -90,6 +92,7 @@ impl Client {
             routing: Arc::new(Mutex::new(Routing::new(config.nodes.clone(), turn))),
             rng: Mutex::new(rng),
             refreshing: Arc::default(),
+            idle_producers: Arc::default(),
             config,
         };
         let nodes = shared.routing().nodes_round_robin(Instant::now());
@@ -122,6 +125,7 @@ impl Client {
             routing: Arc::clone(&own.routing),
             rng: Mutex::new(own.fork_rng()),
             refreshing: Arc::clone(&own.refreshing),
+            idle_producers: Arc::clone(&own.idle_producers),
         };
         Ok(Client { shared: Arc::new(shared), ..self.clone() })
     }

@@ -83,6 +83,7 @@ mod admin;
 mod aggregate;
 mod aliases;
 mod append;
+mod atomic;
 mod breaker;
 mod calls;
 mod client;
@@ -116,6 +117,7 @@ pub use admin::{
 };
 pub use aggregate::{Aggregate, Loaded, Moment, Repository, RepositoryError, Snapshots};
 pub use append::{AppendOptions, Appended};
+pub use atomic::{AtomicAppend, AtomicAppended};
 pub use breaker::CircuitBreaker;
 pub use client::Client;
 pub use compression::Compression;

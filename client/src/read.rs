@@ -312,15 +312,14 @@ fn fetched(
 ) -> Result<Fetched, ReadError> {
     let mut records = Vec::new();
     let decoded = decode(topic, partition, offset, response.record_set, &mut records);
-    let next_offset = records.last().map_or(offset, |record| record.offset + 1);
-    match decoded {
-        Err(ReadError::Corrupt { .. }) if !records.is_empty() => {}
-        Err(error) => return Err(error),
-        Ok(()) if response.next_offset == next_offset => {}
-        Ok(()) => {
-            return Err(ReadError::Gap { expected: next_offset, found: response.next_offset });
+    let next_offset = match decoded {
+        Err(ReadError::Corrupt { .. }) if !records.is_empty() => {
+            records[records.len() - 1].offset + 1
         }
-    }
+        Err(error) => return Err(error),
+        Ok(end) if response.next_offset == end => end,
+        Ok(expected) => return Err(ReadError::Gap { expected, found: response.next_offset }),
+    };
     Ok(Fetched {
         records,
         next_offset,
@@ -338,13 +337,18 @@ fn decode(
     offset: u64,
     record_set: Bytes,
     records: &mut Vec<ConsumedRecord>,
-) -> Result<(), ReadError> {
+) -> Result<u64, ReadError> {
     let corrupt =
         |error: quipu_batch::BatchError| ReadError::Corrupt { offset, reason: error.to_string() };
     let mut expected = offset;
     for batch in quipu_batch::split(record_set) {
         let batch = quipu_batch::records(batch.map_err(corrupt)?).map_err(corrupt)?;
         let leader_epoch = u64::try_from(batch.header().partition_leader_epoch).unwrap_or(0);
+        let header = batch.header();
+        // It stands for a transaction's marker or aborted records.
+        if header.is_control() && (header.base_offset..=header.last_offset()).contains(&expected) {
+            expected = header.last_offset() + 1;
+        }
         for record in batch {
             if matches!(record, Err(quipu_batch::BatchError::BytesAfterRecords { .. })) {
                 // Hold back the last record, so that the next read reports the error at its offset.
@@ -373,5 +377,5 @@ fn decode(
             });
         }
     }
-    Ok(())
+    Ok(expected)
 }

@@ -9,6 +9,7 @@ mod moves;
 mod nodes;
 mod rebalance;
 mod settings;
+mod transactions;
 
 use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1;

@@ -213,7 +213,7 @@ impl Consumer {
 
     fn begin(&self, StartOffset { topic_partition, offset, topic_id }: StartOffset) -> Assigned {
         let slot = Slot::new(offset, Arc::clone(&self.ready), Arc::clone(&self.limits));
-        slot.buffer().set_filtered(self.filter.is_some());
+
         let slot = Arc::new(slot);
         let fetcher = Fetcher {
             client: self.client.clone(),

@@ -274,7 +274,7 @@ impl Drop for Handle {
 }
 
 /// Chooses the partition by key. Without a key, uses the event id if the topic has `ids=unique`.
-fn partition_of(
+pub(crate) fn partition_of(
     client: &Client,
     record: &ProduceRecord,
     topic_metadata: TopicMetadata,

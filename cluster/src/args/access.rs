@@ -116,7 +116,7 @@ pub(crate) struct RuleArgs {
     /// A role: producer, consumer, operator or admin. Or read, write, create, delete, alter,
     /// describe, describe-configs, alter-configs, cluster-action or all
     pub(crate) operation: String,
-    /// topic:NAME, group:NAME or cluster; a name that ends with * is a prefix
+    /// topic:NAME, group:NAME, transactional-id:NAME or cluster; NAME* is a prefix
     #[arg(value_name = "RESOURCE")]
     pub(crate) resources: Vec<String>,
     /// The rule denies, which wins over all that allow

@@ -88,6 +88,8 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "N", default_value_t = 5,
         value_parser = clap::value_parser!(u16).range(1..=32))]
     pub(crate) in_flight: u16,
+    #[command(flatten)]
+    pub(crate) atomic: Box<super::AtomicArgs>,
 }
 
 /// What an input holds.

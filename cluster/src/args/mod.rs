@@ -16,6 +16,7 @@ mod partition;
 mod read;
 mod rebalance;
 mod topic;
+mod transaction;
 mod upgrade;
 mod values;
 
@@ -44,6 +45,7 @@ pub(crate) use partition::{Before, MoveArgs, PartitionCommand};
 pub(crate) use read::{DEFAULT_FORMAT, KEY_FORMAT, KeysArgs, LevelArg, OnGap, ReadArgs};
 pub(crate) use rebalance::{ApplyArgs, RebalanceCommand};
 pub(crate) use topic::{CreateArgs, TopicCommand};
+pub(crate) use transaction::{AtomicArgs, TransactionCommand};
 pub(crate) use upgrade::{PaceArgs, RollbackArgs, RunArgs, UpgradeCommand};
 pub(crate) use values::Setting;
 
@@ -144,6 +146,9 @@ pub(crate) enum Command {
     /// Show and change consumer groups
     #[command(subcommand)]
     Group(GroupCommand),
+    /// Show or abort open transactions
+    #[command(subcommand)]
+    Transaction(TransactionCommand),
     /// Show or move a partition's replicas and leader, or delete its first records
     #[command(subcommand)]
     Partition(PartitionCommand),

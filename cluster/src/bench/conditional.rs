@@ -1,8 +1,13 @@
 //! `bench conditional`: one writer appends to one key, each time with its expected version.
+//! With `--transfer` it appends atomically to two.
 
 use std::time::Duration;
 
-use quipu_client::{AppendOptions, Client, KeyVersion, NewEvent, NewTopic};
+use quipu_batch::partition_of_key;
+use quipu_client::{
+    AppendOptions, AppendRecord, AtomicAppend, Client, KeyVersion, NewEvent, NewTopic,
+    ProduceRecord,
+};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -17,25 +22,47 @@ pub(super) async fn run(global: &GlobalArgs, args: &ConditionalBenchArgs) -> any
     for _ in 0..args.target.repeat {
         let target = Target::open(global, &args.target).await?;
         let client = target.client().await?;
-        let mut topic = NewTopic::new(format!("bench-{:08x}", fastrand::u32(..)), 1);
+        let mut topic = NewTopic::new(format!("bench-{:08x}", fastrand::u32(..)), 2);
         topic.configs.insert("keys".to_owned(), "indexed".to_owned());
         let topic = client.admin().create_topic(topic).await?.name;
-        let run = Box::pin(measure(&client, &topic, Duration::from_secs(args.seconds))).await;
+        let run = Box::pin(measure(&client, &topic, args)).await;
         client.admin().delete_topic(&topic).await?;
         runs.push(run?);
     }
-    let settings = json!({ "seconds": args.seconds });
+    let settings = json!({ "seconds": args.seconds, "transfer": args.transfer });
     Report { bench: "conditional", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
-async fn measure(client: &Client, topic: &str, duration: Duration) -> anyhow::Result<Run> {
+async fn measure(client: &Client, topic: &str, args: &ConditionalBenchArgs) -> anyhow::Result<Run> {
+    let keys = [0, 1].map(|partition| {
+        let mut keys = (0..).map(|number| format!("order-{number}"));
+        keys.find(|key| partition_of_key(key.as_bytes(), 2) == partition).expect("they don't end")
+    });
     let (mut latencies, started) = (Latencies::new(), Instant::now());
-    while started.elapsed() < duration {
+    while started.elapsed() < Duration::from_secs(args.seconds) {
         let begun = Instant::now();
-        let event = NewEvent::new("/bench", "paid").subject("order").json(r#"{"amount":9}"#);
-        let expect_versions = vec![KeyVersion::new("order", latencies.count())];
-        let options = AppendOptions { expect_versions, ..AppendOptions::default() };
-        client.append(topic, 0, vec![event.into()], options).await?;
+        let event = |key: &str| {
+            AppendRecord::from(NewEvent::new("/bench", "paid").subject(key).json(r#"{"amount":9}"#))
+        };
+        let version = latencies.count();
+        if args.transfer {
+            let transfer = keys.iter().fold(AtomicAppend::new(), |append, name| {
+                let AppendRecord { key, value, headers, .. } = event(name);
+                let record = ProduceRecord {
+                    topic: topic.into(),
+                    key,
+                    value,
+                    headers,
+                    ..Default::default()
+                };
+                append.record(record).expect(topic, name.clone(), version)
+            });
+            client.append_atomic(transfer).await?;
+        } else {
+            let expect_versions = vec![KeyVersion::new(keys[0].clone(), version)];
+            let options = AppendOptions { expect_versions, ..AppendOptions::default() };
+            client.append(topic, 0, vec![event(&keys[0])], options).await?;
+        }
         latencies.record(begun.elapsed());
     }
     let mut run = Run::default();

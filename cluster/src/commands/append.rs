@@ -3,6 +3,7 @@
 //! A pipe may stay open for months, so problems are reported when they occur: invalid input here,
 //! and rejected records and stalls in `crate::deliveries`.
 
+mod atomic;
 mod versions;
 
 use std::path::Path;
@@ -19,10 +20,11 @@ use tokio::time::{Instant, sleep, timeout};
 use self::versions::{append_if, version_after};
 use crate::args::{AppendArgs, CompressionArg, GlobalArgs, InputArg};
 use crate::commands::{connect, is_json, offsets};
-use crate::deliveries::{Deliveries, STALL_REPORT_AFTER, Summary, Tally};
+use crate::deliveries::{Deliveries, OffsetSpan, STALL_REPORT_AFTER, Summary, Tally};
 use crate::failure::{self, CommandError, usage};
 use crate::input::{Input, InputError, Parsed, Placement, record_of};
 use crate::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
+use crate::latency::{Latencies, per_second, seconds};
 use crate::output::live::progress;
 use crate::output::table::{Column, grouped, table};
 use crate::output::{note, print, print_error, print_json};
@@ -51,11 +53,18 @@ pub(super) async fn run(global: &GlobalArgs, args: AppendArgs) -> anyhow::Result
         client = connect_with_retry(global, &args) => client?,
         () = interrupts.next() => return Err(CommandError::Interrupted.into()),
     };
-    if args.expect_end.is_none() && args.expect_version.is_none() {
+    if !args.atomic.is_on && args.expect_end.is_none() && args.expect_version.is_none() {
         return append_all(global, &client, &topic, records, interrupts).await;
     }
+    let appending = async {
+        if args.atomic.is_on {
+            atomic::append(global, &client, &topic, records).await
+        } else {
+            append_if(global, &client, &topic, records).await
+        }
+    };
     tokio::select! {
-        ended = append_if(global, &client, &topic, records) => ended,
+        ended = appending => ended,
         () = interrupts.next() => Err(CommandError::Interrupted.into()),
     }
 }
@@ -295,7 +304,7 @@ async fn send_all(
             next = records.next() => next?,
             () = interrupts.next() => break,
         };
-        let Some((line, Parsed { record, partition: exported })) = next else {
+        let Some((line, Parsed { record, partition: exported, .. })) = next else {
             return Ok(End::Whole);
         };
         let restored = placement.as_mut().zip(exported);
@@ -324,6 +333,26 @@ pub(super) fn compression(arg: CompressionArg) -> Compression {
         CompressionArg::None => Compression::None,
         CompressionArg::Lz4 => Compression::Lz4,
         CompressionArg::Zstd => Compression::Zstd,
+    }
+}
+
+fn summary_of_one_call(
+    count: u64,
+    spans: impl IntoIterator<Item = (String, OffsetSpan)>,
+    elapsed: Duration,
+) -> Summary {
+    let mut latencies = Latencies::new();
+    latencies.record(elapsed);
+    Summary {
+        version: None,
+        records: count,
+        acked: count,
+        failed: 0,
+        partitions: spans.into_iter().collect(),
+        seconds: seconds(elapsed),
+        records_per_s: per_second(count, elapsed),
+        p50_ms: latencies.percentile_ms(0.5),
+        p99_ms: latencies.percentile_ms(0.99),
     }
 }
 

@@ -21,6 +21,7 @@ mod rebalance;
 mod state;
 mod topic;
 mod trace;
+mod transaction;
 mod upgrade;
 
 use anyhow::Context as _;
@@ -58,6 +59,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Diff(args) => Box::pin(state::diff(&global, args)).await,
         Command::Consume(args) => Box::pin(consume::run(&global, args)).await,
         Command::Group(command) => Box::pin(group::run(&global, command)).await,
+        Command::Transaction(command) => Box::pin(transaction::run(&global, command)).await,
         Command::Partition(command) => Box::pin(partition::run(&global, command)).await,
         Command::Node(command) => Box::pin(node::run(&global, command)).await,
         Command::Rebalance(command) => Box::pin(rebalance::run(&global, command)).await,

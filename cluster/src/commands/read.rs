@@ -231,6 +231,13 @@ impl Reader {
             };
             if fetched.next_offset == next {
                 if progress_at.elapsed() > PROGRESS_TIMEOUT {
+                    anyhow::ensure!(
+                        fetched.high_watermark <= next,
+                        "an open transaction holds {}/{} back at offset {next}; see `quipu \
+                         transaction ls`, or wait for it with --follow",
+                        self.topic,
+                        self.partition
+                    );
                     bail!(
                         "node {} has been at offset {next} of {}/{} for {} s; the end is {}",
                         fetched.served_by,

@@ -52,6 +52,8 @@ pub(crate) struct Parsed {
     pub(crate) record: AppendRecord,
     /// The partition that it was exported from, if the input says so.
     pub(crate) partition: Option<u32>,
+    /// What --topic-path has found.
+    pub(crate) topic: Option<String>,
 }
 
 /// An error in the input, with its line number.

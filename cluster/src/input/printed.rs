@@ -65,7 +65,7 @@ pub(crate) fn record_of_text(text: &[u8]) -> Result<Parsed, String> {
         headers: fields.get("headers").map(headers_of).transpose()?.unwrap_or_default(),
         timestamp_ms: timestamp_ms.transpose()?,
     };
-    Ok(Parsed { record, partition: partition.transpose()?.flatten() })
+    Ok(Parsed { record, topic: None, partition: partition.transpose()?.flatten() })
 }
 
 /// `None` where the field is missing, `Some(None)` where it is null.
@@ -161,7 +161,7 @@ mod tests {
             };
             let text = String::from_utf8(printed).unwrap();
             let read = record_of_text(text.as_bytes());
-            let wanted = Parsed { record: wanted, partition: Some(3) };
+            let wanted = Parsed { topic: None, record: wanted, partition: Some(3) };
             assert_eq!(read, Ok(wanted), "{text}SEED={seed} cargo test -p quipu printed");
         }
     }
@@ -184,6 +184,6 @@ mod tests {
             assert!(error.contains(wanted), "{text}: {error}");
         }
         let least = record_of_text(br#"{"value":null}"#).unwrap();
-        assert_eq!(least, Parsed { record: AppendRecord::default(), partition: None });
+        assert_eq!(least, Parsed { topic: None, record: AppendRecord::default(), partition: None });
     }
 }

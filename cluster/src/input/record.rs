@@ -48,7 +48,10 @@ pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parse
         record.headers.retain(|header| !header.name.eq_ignore_ascii_case(name.as_bytes()));
     }
     record.headers.extend(args.headers.iter().map(|header| header.0.clone()));
-    Ok(Parsed { record, partition })
+    let path = args.atomic.topic_path.as_ref();
+    let path = path.filter(|path| path.find(text).is_some() || check_json(text).is_err());
+    let topic = path.map(|path| scalar_at(path, text, "topic")).transpose()?;
+    Ok(Parsed { record, partition, topic })
 }
 
 fn plain(text: &Bytes, args: &AppendArgs) -> anyhow::Result<AppendRecord> {

@@ -15,7 +15,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{InvalidNameError, NodeVersion};
 
 /// The levels that this build reads and writes.
-pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(6) };
+pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(7) };
 
 /// Every level this build knows, from the first.
 pub const LEVELS: &[LevelNotes] = &[
@@ -52,6 +52,7 @@ pub const LEVELS: &[LevelNotes] = &[
                expected versions in headers, events in plain JSON and by a schema registry, \
                unique ids for each source",
     },
+    LevelNotes { level: FeatureLevel(7), release: "0.4", adds: "transactions and atomic appends" },
 ];
 
 /// Separates the build's version from its levels in the version string that a node announces.
@@ -127,6 +128,8 @@ impl FeatureLevel {
 
     /// Apply refuses to remove a node that another removal needs as its destination.
     pub const REMOVAL_CHECKS_ALL_GROUPS: FeatureLevel = FeatureLevel(6);
+    /// Kafka's transactions, atomic appends, and rules on transactional ids.
+    pub const TRANSACTIONS: FeatureLevel = FeatureLevel(7);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -12,7 +12,7 @@ use uuid::Uuid;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::{
     GROUP_MEMBER_NAME_BYTES_MAX, GROUP_NAME_BYTES_MAX, NODE_ADDRESS_BYTES_MAX,
-    NODE_VERSION_BYTES_MAX, RACK_NAME_BYTES_MAX, TOPIC_NAME_BYTES_MAX,
+    NODE_VERSION_BYTES_MAX, RACK_NAME_BYTES_MAX, TOPIC_NAME_BYTES_MAX, TRANSACTIONAL_ID_BYTES_MAX,
 };
 
 macro_rules! number_id {
@@ -181,11 +181,23 @@ impl GroupName {
         let name = name.into();
         let what = "group name";
         check_length(what, &name, GROUP_NAME_BYTES_MAX)?;
-        if let Some(character) = name.chars().find(|c| c.is_control()) {
-            let allowed = "anything but control characters";
-            return Err(InvalidNameError::Character { what, character, allowed });
-        }
+        check_no_controls(what, &name)?;
         Ok(GroupName(name))
+    }
+}
+
+/// A Kafka producer's `transactional.id`: 1 to 255 bytes of UTF-8 without control characters.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TransactionalId(std::sync::Arc<str>);
+
+impl TransactionalId {
+    /// Validates the text against the type's rules.
+    pub fn new(id: impl Into<String>) -> Result<TransactionalId, InvalidNameError> {
+        let id = id.into();
+        let what = "transactional id";
+        check_length(what, &id, TRANSACTIONAL_ID_BYTES_MAX)?;
+        check_no_controls(what, &id)?;
+        Ok(TransactionalId(id.into()))
     }
 }
 
@@ -314,6 +326,7 @@ macro_rules! name_traits {
 
 name_traits!(TopicName, TOPIC_NAME_BYTES_MAX);
 name_traits!(GroupName, GROUP_NAME_BYTES_MAX);
+name_traits!(TransactionalId, TRANSACTIONAL_ID_BYTES_MAX);
 name_traits!(MemberId, GROUP_MEMBER_NAME_BYTES_MAX);
 name_traits!(InstanceId, GROUP_MEMBER_NAME_BYTES_MAX);
 name_traits!(NodeAddress, NODE_ADDRESS_BYTES_MAX);
@@ -330,6 +343,14 @@ fn check_length(
     } else {
         Err(InvalidNameError::Length { what, length_bytes: name.len(), limit_bytes })
     }
+}
+
+fn check_no_controls(what: &'static str, name: &str) -> Result<(), InvalidNameError> {
+    if let Some(character) = name.chars().find(|c| c.is_control()) {
+        let allowed = "anything but control characters";
+        return Err(InvalidNameError::Character { what, character, allowed });
+    }
+    Ok(())
 }
 
 fn check_no_blanks(what: &'static str, text: &str) -> Result<(), InvalidNameError> {

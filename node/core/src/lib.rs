@@ -16,6 +16,7 @@
 //! - [`time_ranges`]: a cache for searches by timestamp.
 //! - [`event_index`]: the format of the index of event ids.
 //! - [`groups`]: consumer groups and their committed offsets.
+//! - [`transactions`]: the transaction coordinator.
 //! - [`metadata`]: nodes, topics and replica placement.
 //! - [`access`]: users, tokens, permissions and quotas, which are part of the metadata.
 //! - [`topic_config`]: the settings of a topic.
@@ -41,4 +42,5 @@ pub mod settings;
 pub mod time;
 pub mod time_ranges;
 pub mod topic_config;
+pub mod transactions;
 pub mod zoo;

@@ -173,3 +173,24 @@ pub const ACCESS_NAME_BYTES_MAX: usize = 256;
 
 /// Bytes of a password's salt; Kafka's tools send about 26.
 pub const SALT_BYTES_MAX: usize = 128;
+
+/// Bytes of a transactional id.
+pub const TRANSACTIONAL_ID_BYTES_MAX: usize = 255;
+/// The allowed timeouts of a Kafka transaction. Flink asks for the maximum by default.
+pub const TRANSACTION_TIMEOUT_MS: RangeInclusive<u32> = 1..=60 * 60 * 1_000;
+/// Transactional ids that one coordinator remembers; beyond this, the longest idle one is evicted.
+pub const TRANSACTIONAL_IDS_MAX: usize = 40_000;
+/// Transactions of one coordinator that are open or have undelivered markers, and open ones of one
+/// participant. Below [`PRODUCERS_MAX`], so that some producer can always be evicted.
+pub const TRANSACTIONS_ACTIVE_MAX: usize = 8_000;
+/// Participants of all those transactions of one coordinator.
+pub const PARTICIPANTS_MAX: usize = 500_000;
+/// Commands of transactions in one entry of a coordinator.
+pub const TRANSACTION_COMMANDS_MAX: usize = 512;
+/// Partitions of one atomic append.
+pub const ATOMIC_PARTS_MAX: usize = 64;
+/// Encoded bytes of one partition's open transactions, which are part of its checkpoints: about
+/// 400,000 locked keys.
+pub const INTENT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The accounted size of one coordinator's group offsets that wait for a marker.
+pub const PENDING_OFFSET_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -147,6 +147,30 @@ bugs! {
         "apply reads a key's version from the store while a newer one waits to be written";
     HeaderVersionAtLeast: "header-version-at-least",
         "the condition in a record's header holds if the key has a later version";
+    AcknowledgedBeforeEnlisted: "acknowledged-before-enlisted",
+        "a transaction's batch is appended although its coordinator could not be reached";
+    DecisionFromMemory: "decision-from-memory",
+        "a commit is acknowledged when its coordinator has proposed it";
+    BatchAfterMarker: "batch-after-marker",
+        "a late batch opens its transaction again after the marker";
+    MarkerUnnamed: "marker-unnamed",
+        "a repeated marker ends its producer's next transaction";
+    EpochNotRaised: "epoch-not-raised",
+        "a transaction keeps the epoch of the one before it";
+    StableIsEnd: "stable-is-end",
+        "readers of committed records get those of open transactions";
+    AbortedListShort: "aborted-list-short",
+        "a fetch does not list aborted transactions that began before its offset";
+    CheckpointWithoutOpen: "checkpoint-without-open",
+        "checkpoints leave out the open transactions";
+    ExpectedKeyNotHeld: "expected-key-not-held",
+        "an atomic append does not lock a key that it only expects";
+    AbortedIdKept: "aborted-id-kept",
+        "the event ids of an aborted transaction count as appended";
+    PendingOffsetServed: "pending-offset-served",
+        "a group's offsets are served while a transaction's marker is on its way to them";
+    MarkersNotResumed: "markers-not-resumed",
+        "a coordinator's new leader takes earlier markers as delivered";
 }
 
 /// Whether this process has the bug.

@@ -139,7 +139,7 @@ impl Session {
     }
 
     /// A duplicate succeeds whatever version it expects, so its version is looked up.
-    async fn version_after(
+    pub(crate) async fn version_after(
         &self,
         topic: &Topic,
         expected: KeyVersion,
@@ -159,7 +159,7 @@ impl Session {
 
 impl IdempotencyKey {
     /// Covers the records, so that a key that is used again for other events loses none of them.
-    fn fingerprint(&self, user: &str, topic: &str, records: &[AppendRecord]) -> u128 {
+    pub(crate) fn fingerprint(&self, user: &str, topic: &str, records: &[AppendRecord]) -> u128 {
         let sequence = self.sequence.unwrap_or(u16::MAX).to_be_bytes();
         let content = records.iter().flat_map(|record| {
             let headers = record.headers.iter();
@@ -170,7 +170,7 @@ impl IdempotencyKey {
         hash([user.as_bytes(), topic.as_bytes(), &self.key, &sequence].into_iter().chain(content))
     }
 
-    fn identity(&self, user: &str, fingerprint: u128) -> ProducerIdentity {
+    pub(crate) fn identity(&self, user: &str, fingerprint: u128) -> ProducerIdentity {
         let hash = self.sequence.map_or(fingerprint, |_| hash([user.as_bytes(), &self.key]));
         let id = u64::try_from(hash % u128::from(HASHED_PRODUCER)).expect("it has 62 bits");
         ProducerIdentity {
@@ -183,7 +183,7 @@ impl IdempotencyKey {
 
 /// Chooses each record's partition, and gives an id to those that need one. Both depend only on the
 /// record and the fingerprint, so a retry does the same.
-fn place(topic: &Topic, records: &mut [AppendRecord], fingerprint: u128) -> Vec<Placed> {
+pub(crate) fn place(topic: &Topic, records: &mut [AppendRecord], fingerprint: u128) -> Vec<Placed> {
     let config = &topic.record().config;
     let (mapping, no_schemas) = (config.event_mapping(), EventReader::default());
     let fingerprint = fingerprint.to_be_bytes();
@@ -214,7 +214,7 @@ fn place(topic: &Topic, records: &mut [AppendRecord], fingerprint: u128) -> Vec<
 }
 
 /// Nodes of all releases must agree on this hash, or a retry during an upgrade would append again.
-fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
+pub(crate) fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
     let of = |bytes: &[u8]| KeyHash::of(bytes).to_bytes();
     u128::from_be_bytes(
         parts.into_iter().fold([0; 16], |all, part| of([all, of(part)].as_flattened())),

@@ -4,12 +4,13 @@
 //! service layer of the executing node applies every rule, as it does for any client.
 //!
 //! - `session`: the node's client, and one request's use of it; `error` converts its errors.
-//! - `append`: places records in partitions, and makes retries safe.
+//! - `append`: places records in partitions, and makes retries safe; `atomic`: all or nothing.
 //! - `reader`: reads many partitions from a `cursor`; `watermarks` wakes readers that wait.
 //! - `member`: consumes in a group, without state on this node.
 //! - `queries`: get, trace, state, history and diff; `event` decodes what they return.
 
 mod append;
+mod atomic;
 mod cursor;
 mod error;
 mod event;
@@ -20,6 +21,7 @@ mod session;
 mod watermarks;
 
 pub use append::{Append, Appended, IdempotencyKey, Placed};
+pub use atomic::AtomicPart;
 pub use cursor::Cursor;
 pub use error::IntoApiError;
 pub use event::Event;

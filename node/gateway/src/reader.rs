@@ -236,8 +236,10 @@ impl Reader {
             let share = wanted.div_ceil(round.len());
             let fetches = stream::iter(round).map(|at| fetch(session, topic, filter, at, share));
             let mut fetches = fetches.buffered(limits::GATEWAY_CALLS_AT_ONCE);
+            let mut has_moved = false;
             while let Some((partition, fetched)) = fetches.next().await.transpose()? {
-                cursor.offsets.insert(partition, fetched.next_offset);
+                has_moved |= cursor.offsets.insert(partition, fetched.next_offset)
+                    != Some(fetched.next_offset);
                 if fetched.next_offset >= fetched.high_watermark {
                     behind.remove(&partition);
                 }
@@ -246,6 +248,10 @@ impl Reader {
                 if bytes >= limits::PAGE_BYTES_MAX {
                     break 'page;
                 }
+            }
+            // Open transactions hold the rest back.
+            if !has_moved {
+                break;
             }
         }
         let mut records = merged(records);

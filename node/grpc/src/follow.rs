@@ -14,7 +14,7 @@ use crate::status::IntoGrpc as _;
 use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::error::ApiError;
-use node_service::read::{FetchQuery, Level, Reservation, Source, counted};
+use node_service::read::{FetchQuery, Isolation, Level, Reservation, Source, counted};
 
 /// The responses of a `Follow` call.
 pub(super) type Following = BoxStream<'static, Message<v1::FetchResponse>>;
@@ -81,6 +81,7 @@ impl Follower {
                 offset: self.offset,
                 bytes_max: self.ctx.cap_response_bytes(self.bytes_max),
                 bytes_min: 1,
+                isolation: Isolation::Native,
                 wait_until: now + wait,
                 level,
                 deadline: now + limits::CALL_WITHIN,

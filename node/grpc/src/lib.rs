@@ -40,6 +40,7 @@ mod read_stream;
 mod reflection;
 mod serve;
 mod status;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -54,6 +55,7 @@ use quipu_proto::v1::groups_server::GroupsServer;
 use quipu_proto::v1::keys_server::KeysServer;
 use quipu_proto::v1::log_server::LogServer;
 use quipu_proto::v1::queries_server::QueriesServer;
+use quipu_proto::v1::transactions_server::TransactionsServer;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 
@@ -102,6 +104,9 @@ pub(crate) fn services(ctx: Arc<RequestContext>, gateway: Arc<Gateway>) -> Route
     let queries = QueriesServer::new(QueriesService(gateway))
         .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let transactions = TransactionsServer::new(transactions::TransactionsService)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
     let groups = GroupsServer::new(GroupsService)
         .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
@@ -117,6 +122,7 @@ pub(crate) fn services(ctx: Arc<RequestContext>, gateway: Arc<Gateway>) -> Route
         .add_service(for_clients(&ctx, admission.over(keys)))
         .add_service(for_clients(&ctx, admission.over(queries)))
         .add_service(for_clients(&ctx, admission.over(groups)))
+        .add_service(for_clients(&ctx, admission.over(transactions)))
         .add_service(for_clients(&ctx, admission.over(admin)))
         .add_service(for_clients(&ctx, admission.over(access)))
         .add_service(HealthServer::new(Serving(ctx)));

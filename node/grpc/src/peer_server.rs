@@ -60,7 +60,7 @@ fn serve_status(failure: &ServeError) -> Status {
     }
 }
 
-fn cluster_node(
+pub(crate) fn cluster_node(
     bootstrap: &ClusterBootstrap,
     cluster_id: &[u8],
 ) -> Result<Arc<ClusterNode>, Status> {

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures::StreamExt;
+use quipu_proto::peer::v1::transactions_server::TransactionsServer;
 use quipu_proto::peer::v1::warden_server::WardenServer;
 use tokio_util::sync::CancellationToken;
 
@@ -12,6 +13,7 @@ use super::login::for_nodes;
 use super::peer_access::PeerAccessService;
 use super::services;
 use crate::peer_server::PeerServer;
+use crate::transactions::PeerTransactionsService;
 use node_gateway::Gateway;
 use node_raft::peer::NodeCheck;
 use node_runtime::env::Listener;
@@ -30,9 +32,12 @@ pub fn serve(
     let (peer, raft) = PeerServer::services(bootstrap, &stop);
     let clock = ctx.clock();
     let peer_access = WardenServer::new(PeerAccessService(ctx.clone()));
+    let transactions = TransactionsServer::new(PeerTransactionsService(bootstrap.clone()))
+        .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
     let routes = services(ctx.clone(), gateway)
         .add_service(for_nodes(&ctx, peer))
         .add_service(for_nodes(&ctx, raft))
+        .add_service(for_nodes(&ctx, transactions))
         .add_service(for_nodes(&ctx, peer_access));
     // Weak: connections may outlive the node, and must not keep its store open.
     let formed = Arc::downgrade(bootstrap);

@@ -35,6 +35,8 @@ impl IntoGrpc for ApiError {
         match self.detail {
             Detail::None
             | Detail::Denied(_)
+            | Detail::Refused(_)
+            | Detail::MustAbort
             | Detail::InvalidRecords(_)
             | Detail::InvalidTimestamps(_) => {}
             Detail::Leader { address } => error.leader_address = address,

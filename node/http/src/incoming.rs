@@ -85,7 +85,7 @@ fn each_value(
     records.collect()
 }
 
-fn check_count(count: usize) -> Reply<()> {
+pub(crate) fn check_count(count: usize) -> Reply<()> {
     let most = limits::API_EVENTS_MAX;
     if count > most {
         let message = format!("an append has at most {most} events");
@@ -155,4 +155,9 @@ fn unquoted(value: &[u8]) -> Vec<u8> {
         !is_escape
     };
     quoted.iter().copied().filter(is_kept).collect()
+}
+
+/// The records of a JSON array of CloudEvents or plain data.
+pub(crate) fn json_records(events: &RawValue) -> Reply<Vec<AppendRecord>> {
+    each_value(events.get().as_bytes(), true, plain_json)
 }

@@ -33,6 +33,9 @@ pub(crate) struct Problem {
     /// With status 412, the key's actual version. With 410, its last version that was deleted.
     #[serde(skip_serializing_if = "Option::is_none")]
     version: Option<u64>,
+    /// The key that has this version.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key: Option<Box<str>>,
 }
 
 impl Problem {
@@ -68,6 +71,12 @@ impl<E: IntoApiError> From<E> for Problem {
             code: error.code.as_str_name(),
             outcome: if error.outcome == Outcome::Definite { "definite" } else { "unknown" },
             retriable: error.retriable(),
+            key: match &error.detail {
+                Detail::KeyVersion { key, .. } if !key.is_empty() => {
+                    Some(String::from_utf8_lossy(key).into())
+                }
+                _ => None,
+            },
             version: match error.detail {
                 Detail::KeyVersion { version, .. } => Some(version),
                 _ => None,

@@ -108,10 +108,6 @@ fn handle_partition_request(
             let body = request.decode()?;
             async move { request.respond(&producer_admin::describe(&ctx, body).await) }.boxed()
         }
-        ApiKey::ListTransactions => {
-            let body = request.decode()?;
-            async move { request.respond(&producer_admin::list_transactions(body)) }.boxed()
-        }
         ApiKey::DescribeTopicPartitions => {
             let body = request.decode()?;
             async move {

@@ -7,14 +7,17 @@ use bytes::{Buf as _, Bytes, BytesMut};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::api_versions_response::ApiVersion;
+use kafka_protocol::messages::api_versions_response::{
+    ApiVersion, FinalizedFeatureKey, SupportedFeatureKey,
+};
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 
 use super::connection::Peer;
 use super::lengths::{self, CLIENT_START, MalformedError};
-use super::{admin, fetch, metadata, offsets, partitions, produce, producers, topics};
+use super::{fetch, metadata, offsets, partitions, produce, producers, topics, transactions};
 use node_core::cause::Cause;
+use node_core::features::FeatureLevel;
 use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::error::ApiError;
@@ -39,14 +42,20 @@ const fn api(key: ApiKey, min: i16, max: i16) -> Api {
 
 /// All supported APIs.
 pub(super) const APIS: &[Api] = &[
-    api(ApiKey::Produce, 3, 9),
+    api(ApiKey::Produce, 3, 12),
     api(ApiKey::Fetch, 4, 13),
     api(ApiKey::ListOffsets, 1, 10),
     api(ApiKey::Metadata, 0, 12),
     api(ApiKey::ApiVersions, 0, 3),
     api(ApiKey::CreateTopics, 2, 7),
     api(ApiKey::DeleteTopics, 1, 6),
-    api(ApiKey::InitProducerId, 0, 4),
+    api(ApiKey::InitProducerId, 0, 5),
+    api(ApiKey::AddPartitionsToTxn, 0, 3),
+    api(ApiKey::AddOffsetsToTxn, 0, 4),
+    api(ApiKey::TxnOffsetCommit, 0, 5),
+    api(ApiKey::EndTxn, 0, 5),
+    api(ApiKey::WriteTxnMarkers, 1, 1),
+    api(ApiKey::DescribeTransactions, 0, 0),
     api(ApiKey::OffsetForLeaderEpoch, 2, 4),
     api(ApiKey::FindCoordinator, 0, 4),
     api(ApiKey::JoinGroup, 0, 9),
@@ -174,10 +183,23 @@ pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, RequestError>
         || api.key != ApiKey::Produce && body.len() > limits::LARGE_REQUEST_BYTES;
     let correlation_id = header.correlation_id;
     let request = Request { version, correlation_id, api, client, host, body, is_large };
-    Ok(match api.key {
-        ApiKey::ApiVersions => Read::Answered(request.respond(&api_versions(0))),
-        _ => Read::Request(request),
-    })
+    Ok(Read::Request(request))
+}
+
+/// Answers ApiVersions. The finalized feature makes clients use the second part of KIP-890.
+pub(super) fn versions(ctx: &RequestContext, request: &Request) -> Option<BytesMut> {
+    let mut response = api_versions(0);
+    let level = ctx.cluster_node().map_or(FeatureLevel::FIRST, |node| node.metadata().level());
+    if request.version >= 3 && level >= FeatureLevel::TRANSACTIONS {
+        let name = || "transaction.version".into();
+        let supported = SupportedFeatureKey::default().with_min_version(1).with_max_version(2);
+        let finalized =
+            FinalizedFeatureKey::default().with_min_version_level(2).with_max_version_level(2);
+        response.supported_features = vec![supported.with_name(name())];
+        response.finalized_features = vec![finalized.with_name(name())];
+        response.finalized_features_epoch = level.0.into();
+    }
+    request.respond(&response)
 }
 
 /// Dispatches a request and returns the future of its response. The batches of a Produce request
@@ -234,9 +256,10 @@ async fn dispatch(
         }
         ApiKey::InitProducerId => {
             let init = request.decode()?;
-            async move { request.respond(&producers::init(&ctx, &init).await) }.boxed()
+            async move { request.respond(&producers::init(&ctx, &init, request.version).await) }
+                .boxed()
         }
-        _ => return admin::handle(ctx, request),
+        _ => return transactions::handle(ctx, request),
     })
 }
 

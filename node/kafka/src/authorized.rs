@@ -20,6 +20,7 @@ pub(super) fn operations(ctx: &RequestContext, is_requested: bool, resource: Res
     }
     let specific: &[Operation] = match resource.0 {
         ResourceKind::Topic => &[Read, Write, Create, Delete, Alter],
+        ResourceKind::TransactionalId => &[Write],
         ResourceKind::Group => &[Read, Delete],
         ResourceKind::Cluster => &[Create, Alter, ClusterAction, IdempotentWrite],
     };

@@ -5,6 +5,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::protocol::StrBytes;
 use node_core::access::ResourceKind;
 use node_core::groups::classic::join_rounds::JoinRoundError;
+use node_core::transactions::Refusal;
 use quipu_proto::v1::ErrorCode;
 
 use node_service::error::{ApiError, Detail};
@@ -17,6 +18,7 @@ pub(super) fn of_append(error: &ApiError) -> ResponseError {
         _ if matches!(error.detail, Detail::InvalidTimestamps(_)) => {
             ResponseError::InvalidTimestamp
         }
+        _ if error.detail == Detail::MustAbort => ResponseError::TransactionAbortable,
         // The feature level does not allow the codec yet.
         ErrorCode::NotSupported => ResponseError::UnsupportedCompressionType,
         ErrorCode::BatchUnsupported => ResponseError::UnsupportedForMessageFormat,
@@ -41,6 +43,12 @@ pub(super) fn of_read(error: &ApiError) -> ResponseError {
 /// The default mapping.
 pub(super) fn of(error: &ApiError) -> ResponseError {
     match error.code {
+        _ if error.detail == Detail::Refused(Refusal::UnknownProducer) => {
+            ResponseError::InvalidProducerIdMapping
+        }
+        _ if error.detail == Detail::Refused(Refusal::InvalidState) => {
+            ResponseError::InvalidTxnState
+        }
         ErrorCode::UnknownTopic | ErrorCode::UnknownPartition => {
             ResponseError::UnknownTopicOrPartition
         }
@@ -63,6 +71,9 @@ pub(super) fn of(error: &ApiError) -> ResponseError {
         ErrorCode::InvalidReplication => ResponseError::InvalidReplicationFactor,
         ErrorCode::PermissionDenied | ErrorCode::Unauthenticated => match error.detail {
             Detail::Denied(ResourceKind::Topic) => ResponseError::TopicAuthorizationFailed,
+            Detail::Denied(ResourceKind::TransactionalId) => {
+                ResponseError::TransactionalIdAuthorizationFailed
+            }
             Detail::Denied(ResourceKind::Group) => ResponseError::GroupAuthorizationFailed,
             _ => ResponseError::ClusterAuthorizationFailed,
         },
@@ -101,6 +112,16 @@ pub(super) fn of_group(api_error: &ClassicGroupError) -> ResponseError {
             ResponseError::InvalidGroupId
         }
         _ => of(api_error),
+    }
+}
+
+/// The error of a request to a transaction coordinator. Old versions lack PRODUCER_FENCED.
+pub(super) fn of_transaction(error: ApiError, knows_fenced: bool) -> ResponseError {
+    match error.code {
+        ErrorCode::ProducerFenced if knows_fenced => ResponseError::ProducerFenced,
+        // The feature level is too low. librdkafka silently retries all but this error.
+        ErrorCode::NotSupported => ResponseError::TransactionalIdAuthorizationFailed,
+        _ => of_group(&error.into()),
     }
 }
 

@@ -14,7 +14,7 @@ use futures::FutureExt as _;
 use futures::future::select_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::fetch_request::FetchPartition;
-use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::fetch_response::{AbortedTransaction, PartitionData};
 use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 use node_core::ids::RackName;
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ use node_service::RequestContext;
 use node_service::access::{self, Meter, Operation};
 use node_service::error::ApiError;
 use node_service::names::TopicPartition;
-use node_service::read::{self, Fetch, Fetched, Level, Reservation};
+use node_service::read::{self, Fetch, Fetched, Isolation, Level, Reservation};
 
 /// The fetch state of one connection, whose fetches run one at a time.
 #[derive(Default)]
@@ -55,6 +55,7 @@ struct FetchState<'a> {
     fetches: &'a Fetches,
     /// The consumer's rack, if it sent one.
     rack: Option<RackName>,
+    isolation: Isolation,
     /// The memory reserved for the response.
     memory: Reservation,
 }
@@ -71,7 +72,7 @@ enum Read {
     /// Records, with the epochs of their topic.
     Records(Epochs, Fetched, ObservedReplica),
     /// A redirect to a replica in the consumer's rack, with the local replica's range of offsets.
-    Redirect { nearer: BrokerId, log_start: u64, high_watermark: u64 },
+    Redirect { nearer: BrokerId, log_start: u64, stable_offset: u64, high_watermark: u64 },
 }
 
 /// How long the read of a partition may wait, and for how many bytes.
@@ -151,7 +152,8 @@ async fn answer(
     // An invalid rack name matches no replica, so it is ignored.
     let rack = RackName::new(request.rack_id.as_str()).ok();
     let memory = ctx.read_memory.reservation(limits::READ_WAIT_MAX);
-    let mut reading = FetchState { ctx, fetches, rack, memory };
+    let isolation = isolation_of(request.isolation_level);
+    let mut reading = FetchState { ctx, isolation, fetches, rack, memory };
     if request.session_id != 0 && request.session_epoch > 0 {
         let unknown = ResponseError::FetchSessionIdNotFound.code();
         return FetchResponse::default().with_error_code(unknown);
@@ -177,7 +179,7 @@ async fn answer(
             let throttle_ms = super::session::throttle_ms(ctx, Meter::BytesOut);
             return FetchResponse::default()
                 .with_throttle_time_ms(throttle_ms)
-                .with_responses(targets.answer(pass.partitions, request.isolation_level));
+                .with_responses(targets.answer(pass.partitions, isolation));
         }
         // Release the memory while waiting.
         drop(pass.partitions);
@@ -207,7 +209,7 @@ async fn read_all(
             Err(error) => Err(*error),
         };
         let data = match read {
-            Ok((name, read)) => pass.add(name, requested, read, left),
+            Ok((name, read)) => pass.add(name, requested, read, left, reading.isolation),
             Err(error) => {
                 pass.is_due = true;
                 PartitionData::default()
@@ -233,24 +235,25 @@ impl FetchPass {
         requested: &FetchPartition,
         read: Read,
         left: usize,
+        isolation: Isolation,
     ) -> PartitionData {
-        let data = |log_start, high_watermark| {
+        let data = |log_start, stable_offset, high_watermark| {
             PartitionData::default()
                 .with_high_watermark(offset(high_watermark))
-                .with_last_stable_offset(offset(high_watermark))
+                .with_last_stable_offset(offset(stable_offset))
                 .with_log_start_offset(offset(log_start))
         };
         let (epochs, mut fetched, observed) = match read {
             Read::Records(epochs, fetched, observed) => (epochs, fetched, observed),
-            Read::Redirect { nearer, log_start, high_watermark } => {
+            Read::Redirect { nearer, log_start, stable_offset, high_watermark } => {
                 self.is_due = true;
-                return data(log_start, high_watermark)
+                return data(log_start, stable_offset, high_watermark)
                     .with_preferred_read_replica(nearer)
                     .with_records(Some(Bytes::new()));
             }
         };
         self.observed.push(observed);
-        let has_more = fetched.next_offset < fetched.high_watermark;
+        let has_more = fetched.has_more(isolation);
         let is_denied = has_more && fetched.record_set.is_empty();
         // Only the first batch of a response may exceed the size limit.
         if self.bytes > 0 && (is_denied || fetched.record_set.len() > left) {
@@ -263,9 +266,19 @@ impl FetchPass {
         // Waiting adds nothing to a partition that has reached its limit.
         self.is_due |= has_more || fetched.record_set.len() >= partition_bytes_max(requested, left);
         self.bytes += fetched.record_set.len();
-        data(fetched.log_start, fetched.high_watermark)
+        let aborted = fetched.aborted.iter().map(|aborted| {
+            AbortedTransaction::default()
+                .with_producer_id(aborted.producer.0.cast_signed().into())
+                .with_first_offset(offset(aborted.offsets.start))
+        });
+        data(fetched.log_start, fetched.stable_offset, fetched.high_watermark)
+            .with_aborted_transactions(Some(aborted.collect()))
             .with_records(Some(epochs.stamp(fetched.record_set)))
     }
+}
+
+pub(super) fn isolation_of(level: i8) -> Isolation {
+    if level == 1 { Isolation::ReadCommitted } else { Isolation::ReadUncommitted }
 }
 
 fn offset(offset: u64) -> i64 {
@@ -302,7 +315,12 @@ async fn read(
             if let Some(nearer) = nearer {
                 let view = local.partition.view();
                 let (log_start, high_watermark) = (view.log_start, view.high_watermark);
-                return Ok(Read::Redirect { nearer, log_start, high_watermark });
+                return Ok(Read::Redirect {
+                    nearer,
+                    log_start,
+                    stable_offset: view.stable_offset,
+                    high_watermark,
+                });
             }
             local
         }
@@ -315,6 +333,7 @@ async fn read(
         bytes_max: partition_bytes_max(requested, left),
         bytes_min: wait_policy.bytes_min,
         wait: wait_policy.wait,
+        isolation: reading.isolation,
         level,
     };
     let fetched = if left == 0 {
@@ -325,6 +344,8 @@ async fn read(
             log_start: view.log_start,
             high_watermark: view.high_watermark,
             staleness: None,
+            stable_offset: view.stable_offset,
+            aborted: Vec::new(),
             is_validated: false,
         }
     } else if wait_policy.is_alone {
@@ -346,7 +367,12 @@ async fn read_sequentially(
     let ctx = reading.ctx;
     let Fetches { read_ahead, .. } = reading.fetches;
     let bytes_max = fetch.bytes_max;
-    let position = |offset| FetchPosition { partition: partition.group(), offset, bytes_max };
+    let position = |offset| FetchPosition {
+        partition: partition.group(),
+        offset,
+        bytes_max,
+        isolation: fetch.isolation,
+    };
     let (found, is_sequential) = read_ahead.take(position(fetch.offset)).await;
     let view = partition.view();
     let found = found
@@ -356,12 +382,12 @@ async fn read_sequentially(
         Some((found, memory)) => {
             reading.memory = memory;
             let (log_start, high_watermark) = (view.log_start, view.high_watermark);
-            Fetched { log_start, high_watermark, ..found }
+            Fetched { log_start, stable_offset: view.stable_offset, high_watermark, ..found }
         }
         None => read_now(reading, fetch.clone()).await?,
     };
     let offset = fetched.next_offset;
-    let has_more = offset < fetched.high_watermark && bytes_max <= limits::KAFKA_AHEAD_BYTES_MAX;
+    let has_more = fetched.has_more(fetch.isolation) && bytes_max <= limits::KAFKA_AHEAD_BYTES_MAX;
     read_ahead.expect(
         position(offset),
         (is_sequential && has_more).then(|| (Arc::clone(ctx), next(offset))),

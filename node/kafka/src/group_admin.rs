@@ -23,9 +23,9 @@ use quipu_proto::v1::ErrorCode;
 
 use super::authorized;
 use super::classic_protocol::text;
-use super::groups::{ResponseSize, code_of, distinct, readable_partitions};
+use super::groups::{ResponseSize, allowed_partitions, code_of, distinct};
 use node_replica::cluster_node::LeaderClassicGroup;
-use node_service::access::Resource;
+use node_service::access::{Operation, Resource};
 use node_service::groups::{self, DeleteOffsetsRequest};
 use node_service::{RequestContext, names};
 
@@ -160,7 +160,7 @@ pub(super) async fn delete_offsets(
     });
     let named: Vec<_> = named.collect();
     let refused = |error| OffsetDeleteResponse::default().with_error_code(code_of(error));
-    let known = match readable_partitions(ctx, &named).await {
+    let known = match allowed_partitions(ctx, Operation::Read, &named).await {
         Ok(known) => known,
         Err(error) => return refused(error),
     };

@@ -15,17 +15,19 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use node_core::features::FeatureLevel;
 use node_core::groups::{KafkaFields, OffsetCommit};
+use node_core::transactions::{Owner, Session};
 use quipu_proto::v1::ErrorCode;
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::fetch::fetch;
-use super::groups::readable_partitions;
+use super::groups::allowed_partitions;
 use super::{classic_protocol, errors, metadata};
 use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
 use node_service::groups::{self, ClassicCommit, ClassicGroupError};
 use node_service::names::TopicPartition;
+use node_service::transactions::{TransactionalWrite, check_level};
 use node_service::{ApiResult, RequestContext, names};
 
 /// The key types of FindCoordinator.
@@ -34,12 +36,12 @@ const KEY_OF_TRANSACTION: i8 = 1;
 /// The first version of FindCoordinator that has several keys.
 const FINDS_MANY: i16 = 4;
 
-const NO_TRANSACTIONS: &str =
-    "this cluster does not support transactions; use a producer without a transactional.id";
+type InTransaction = ApiResult<Option<(TransactionalWrite, Session)>>;
 
 pub(super) async fn commit(
     ctx: &RequestContext,
     request: OffsetCommitRequest,
+    transaction: InTransaction,
 ) -> OffsetCommitResponse {
     let (own_codes, committed) = match offsets_of(ctx, &request).await {
         Ok(offsets) => {
@@ -48,7 +50,10 @@ pub(super) async fn commit(
             if offsets.is_empty() {
                 (codes, Ok(()))
             } else {
-                (codes, groups::commit_classic(ctx, commit_of(&request, offsets)).await)
+                (
+                    codes,
+                    groups::commit_classic(ctx, commit_of(&request, offsets, transaction)).await,
+                )
             }
         }
         Err(error) => (Vec::new(), Err(error.into())),
@@ -85,12 +90,18 @@ fn commit_error(error: &ClassicGroupError) -> ResponseError {
 fn commit_of(
     request: &OffsetCommitRequest,
     offsets: Vec<OffsetCommit>,
+    transaction: InTransaction,
 ) -> ApiResult<ClassicCommit> {
     let OffsetCommitRequest { member_id, group_instance_id, .. } = request;
     let generation = request.generation_id_or_member_epoch;
     let caller = || classic_protocol::caller(member_id, group_instance_id.as_ref(), generation);
     let group = names::group(&request.group_id)?;
-    Ok(ClassicCommit { group, offsets, caller: (generation >= 0).then(caller).transpose()? })
+    Ok(ClassicCommit {
+        group,
+        transaction: transaction?,
+        offsets,
+        caller: (generation >= 0).then(caller).transpose()?,
+    })
 }
 
 /// Validates each offset of the request, and returns it or its error code.
@@ -107,7 +118,7 @@ async fn offsets_of(
         )
     });
     let named: Vec<_> = named.collect();
-    let partitions = readable_partitions(ctx, &named).await?.into_iter();
+    let partitions = allowed_partitions(ctx, Operation::Read, &named).await?.into_iter();
     let wanted = request.topics.iter().flat_map(|topic| &topic.partitions);
     Ok(partitions.zip(wanted).map(|(name, wanted)| offset_of(&name?, wanted, level)).collect())
 }
@@ -146,17 +157,18 @@ pub(super) async fn find_coordinator(
 ) -> FindCoordinatorResponse {
     let keys = if version >= FINDS_MANY { request.coordinator_keys } else { vec![request.key] };
     let deadline = Instant::now() + limits::KAFKA_COORDINATOR_WITHIN;
-    if let (KEY_OF_TRANSACTION, Some(id)) = (request.key_type, keys.first()) {
-        tracing::warn!(id = id.as_str(), "a producer is refused: {NO_TRANSACTIONS}");
-    }
+    // Of a producer's first requests, only this one's response has room for the reason.
+    let level = match ctx.cluster_node() {
+        Ok(node) if request.key_type == KEY_OF_TRANSACTION => check_level(&node).await,
+        _ => Ok(()),
+    };
+    let unsupported = level.err().filter(|error| !error.retriable());
     let mut found = Vec::with_capacity(keys.len());
     for key in keys {
         let coordinator = match request.key_type {
-            KEY_OF_GROUP => coordinator_by(ctx, &key, deadline).await,
-            // librdkafka gives up only after an authorization error; it silently retries the
-            // others.
-            KEY_OF_TRANSACTION => {
-                Err((ResponseError::TransactionalIdAuthorizationFailed, NO_TRANSACTIONS.to_owned()))
+            _ if let Some(error) = unsupported.clone() => Err(refused(error)),
+            KEY_OF_GROUP | KEY_OF_TRANSACTION => {
+                coordinator_by(ctx, request.key_type, &key, deadline).await
             }
             _ => Err((
                 ResponseError::InvalidRequest,
@@ -190,9 +202,9 @@ pub(super) async fn find_coordinator(
 /// A coordinator's broker id, host and port, or an error.
 type Found = Result<(BrokerId, StrBytes, i32), (ResponseError, String)>;
 
-async fn coordinator_by(ctx: &RequestContext, group: &StrBytes, deadline: Instant) -> Found {
+async fn coordinator_by(ctx: &RequestContext, key_type: i8, key: &str, deadline: Instant) -> Found {
     loop {
-        let found = coordinator(ctx, group);
+        let found = coordinator(ctx, key_type, key);
         let is_over = Instant::now() >= deadline;
         if is_over || !matches!(found, Err((ResponseError::CoordinatorNotAvailable, _))) {
             return found;
@@ -202,20 +214,27 @@ async fn coordinator_by(ctx: &RequestContext, group: &StrBytes, deadline: Instan
 }
 
 /// Returns the node that leads the group's coordinator.
-fn coordinator(ctx: &RequestContext, group: &StrBytes) -> Found {
-    let refused = |api_error: ApiError| {
-        let error = errors::of_group(&ClassicGroupError::Call(api_error.clone()));
-        (error, api_error.message)
-    };
-    let group = names::group(group).map_err(refused)?;
-    ctx.allow(Operation::Describe, access::group(&group)).map_err(refused)?;
+fn coordinator(ctx: &RequestContext, key_type: i8, key: &str) -> Found {
     let cluster_node = ctx.cluster_node().map_err(refused)?;
+    let coordinator = if key_type == KEY_OF_GROUP {
+        let group = names::group(key).map_err(refused)?;
+        ctx.allow(Operation::Describe, access::group(&group)).map_err(refused)?;
+        cluster_node.coordinator_of(&group)
+    } else {
+        let id = names::transactional_id(key).map_err(refused)?;
+        ctx.allow(Operation::Describe, access::transactional_id(&id)).map_err(refused)?;
+        cluster_node.transaction_coordinator(&Owner::Kafka(id))
+    };
     let later = || (ResponseError::CoordinatorNotAvailable, "no node leads it now".to_owned());
-    let coordinator = cluster_node.coordinator_of(&group).ok_or_else(later)?;
+    let coordinator = coordinator.ok_or_else(later)?;
     let (leader, _) = cluster_node.live_leader_of(coordinator).ok_or_else(later)?;
     let metadata = cluster_node.metadata();
     let node = metadata.nodes().get(&leader.node).ok_or_else(later)?;
     let broker =
         metadata::broker(&cluster_node, leader.node, node, ctx.listener).ok_or_else(later)?;
     Ok((broker.node_id, broker.host, broker.port))
+}
+
+fn refused(error: ApiError) -> (ResponseError, String) {
+    (errors::of_transaction(error.clone(), true), error.message)
 }

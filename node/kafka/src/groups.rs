@@ -94,7 +94,8 @@ pub(super) fn handle(
         }
         ApiKey::OffsetCommit => {
             let commit = request.decode()?;
-            async move { request.respond(&group_offsets::commit(&ctx, commit).await) }.boxed()
+            async move { request.respond(&group_offsets::commit(&ctx, commit, Ok(None)).await) }
+                .boxed()
         }
         ApiKey::OffsetFetch => {
             let fetch = request.decode()?;
@@ -161,8 +162,9 @@ pub(super) fn distinct(mut groups: Vec<GroupId>) -> Vec<GroupId> {
 
 /// Returns each named partition if it exists and the caller may read it, or else its error code.
 /// Refreshes the metadata at most once, however many partitions are missing.
-pub(super) async fn readable_partitions(
+pub(super) async fn allowed_partitions(
     ctx: &RequestContext,
+    operation: Operation,
     topics: &[(&TopicName, Vec<i32>)],
 ) -> Result<Vec<Result<TopicPartition, i16>>, ApiError> {
     let cluster_node = ctx.cluster_node()?;
@@ -175,7 +177,7 @@ pub(super) async fn readable_partitions(
     let mut partitions = Vec::with_capacity(count);
     for (topic, numbers) in topics {
         let topic = names::topic(topic).map_err(|_| unknown).and_then(|topic| {
-            ctx.allow(Operation::Read, access::topic(&topic)).map_err(code_of)?;
+            ctx.allow(operation, access::topic(&topic)).map_err(code_of)?;
             Ok(topic)
         });
         partitions.extend(numbers.iter().map(|number| -> Result<TopicPartition, i16> {

@@ -7,6 +7,7 @@
 mod access;
 mod admin;
 mod tools;
+mod transactions;
 
 use kafka_protocol::messages::ApiKey;
 

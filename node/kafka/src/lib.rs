@@ -12,6 +12,7 @@
 //!
 //! - Records: `produce`, `producers` (ids), `offsets` (lookups), and `fetch` with `read_ahead` and
 //!   `follower_fetch`. `read_replica` and `epochs` check and compute leader epochs.
+//! - `transactions`, and `transaction_admin` for the tools.
 //! - Topics: `metadata`, `topics` and `partitions`.
 //! - Consumer groups, dispatched by `groups`: `classic_protocol`, `consumer_protocol` (KIP-848),
 //!   `group_offsets` and `group_admin`.
@@ -57,6 +58,8 @@ mod reassignments;
 mod session;
 mod settings;
 mod topics;
+mod transaction_admin;
+mod transactions;
 mod users;
 
 pub use self::listener::serve;

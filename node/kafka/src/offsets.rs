@@ -20,11 +20,12 @@ use kafka_protocol::messages::{
 use node_core::ids::TopicName;
 use tokio::time::Instant;
 
+use super::fetch::isolation_of;
 use super::{errors, read_replica};
 use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::names::{self, TopicPartition};
-use node_service::read::{self, FindOffset, Level, OffsetPosition};
+use node_service::read::{self, FindOffset, Isolation, Level, OffsetPosition};
 use node_service::{RequestContext, route};
 
 /// Special timestamps, which stand for a position.
@@ -56,6 +57,7 @@ pub(super) async fn list(
     let names = Vec::from_iter(request.topics.iter().map(|topic| topic_of(&topic.name)));
     // As in Kafka, a repeated partition gets one error, so a request can't repeat a search.
     let mut all = Vec::new();
+    let isolation = isolation_of(request.isolation_level);
     let mut counts = BTreeMap::new();
     for (position, (topic, name)) in request.topics.iter().zip(&names).enumerate() {
         for requested in &topic.partitions {
@@ -76,7 +78,7 @@ pub(super) async fn list(
                 let found = if is_repeated {
                     Err(ResponseError::InvalidRequest)
                 } else {
-                    find(ctx, name, requested, version, until).await
+                    find(ctx, name, requested, version, isolation, until).await
                 };
                 (*position, answer(requested, found, version))
             });
@@ -119,6 +121,7 @@ async fn find(
     topic: &Topic,
     requested: &ListOffsetsPartition,
     version: i16,
+    isolation: Isolation,
     until: Instant,
 ) -> Result<Found, ResponseError> {
     let refused = |error| errors::of_read(&error);
@@ -140,7 +143,7 @@ async fn find(
     let local =
         read_replica::in_epoch(&cluster_node, &partition, replica, requested.current_leader_epoch)?;
     let Some(position) = position else { return Ok(NOTHING) };
-    let query = FindOffset { partition, position, level: Level::Linearizable };
+    let query = FindOffset { partition, position, isolation, level: Level::Linearizable };
     let found = read::find_offset(ctx, Ok(query), until).await.map_err(refused)?;
     // Read the term again: a follower may have learned of a new leader during the lookup.
     let current = local.partition.raft().summary().term;

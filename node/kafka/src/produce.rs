@@ -22,6 +22,7 @@ use node_service::access::{self, Meter};
 use node_service::append::{Append, AppendRequest, Appended, PendingAppend};
 use node_service::error::{ApiError, Detail};
 use node_service::names::{self, TopicPartition};
+use node_service::transactions::TransactionalWrite;
 use node_service::{ApiResult, RequestContext};
 
 /// One partition's batch, queued or failed.
@@ -43,10 +44,13 @@ pub(super) async fn handle(
     request: Request,
 ) -> Result<PendingResponse, RequestError> {
     let produce: ProduceRequest = request.decode()?;
+    let id = produce.transactional_id.as_ref().filter(|id| !id.is_empty());
+    let id = id.map(|id| names::transactional_id(id)).transpose()?;
+    let write = id.map(|id| TransactionalWrite { id, enlists: request.version >= 12 });
     let refused = check(&produce);
     let min = limits::KAFKA_APPEND_WITHIN_MIN;
     let within = Duration::from_millis(u64::try_from(produce.timeout_ms).unwrap_or(0)).max(min);
-    let appends = AppendRequest::of_kafka();
+    let appends = AppendRequest::of_kafka(write);
     // Queue concurrently, so that looking for one partition's leader delays no other.
     let topics = produce.topic_data.into_iter().map(async |topic| {
         let sent = topic.partition_data.into_iter().map(async |data| {
@@ -76,7 +80,16 @@ pub(super) async fn handle(
         return Ok(futures::future::ready(None).boxed());
     }
     Ok(async move {
-        let responses = join_all(topics.into_iter().map(|topic| answer_topic(&ctx, topic))).await;
+        let mut responses =
+            join_all(topics.into_iter().map(|topic| answer_topic(&ctx, topic))).await;
+        for response in responses.iter_mut().flat_map(|topic| &mut topic.partition_responses) {
+            // Older clients lack this error, and abort after the other.
+            if request.version < 11
+                && response.error_code == ResponseError::TransactionAbortable.code()
+            {
+                response.error_code = ResponseError::PolicyViolation.code();
+            }
+        }
         let throttle_ms = super::session::throttle_ms(&ctx, Meter::BytesIn);
         request.respond(
             &ProduceResponse::default()
@@ -89,9 +102,6 @@ pub(super) async fn handle(
 
 /// Returns the error that applies to the whole request, if any.
 fn check(produce: &ProduceRequest) -> Option<ResponseError> {
-    if produce.transactional_id.is_some() {
-        return Some(ResponseError::TransactionalIdAuthorizationFailed);
-    }
     (!(-1..=1).contains(&produce.acks)).then_some(ResponseError::InvalidRequiredAcks)
 }
 

@@ -1,14 +1,10 @@
-//! DescribeProducers lists the producers that a partition remembers. ListTransactions is always
-//! empty.
+//! DescribeProducers lists the producers that a partition remembers.
 
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_producers_response::{
     PartitionResponse, ProducerState, TopicResponse,
 };
-use kafka_protocol::messages::{
-    DescribeProducersRequest, DescribeProducersResponse, ListTransactionsRequest,
-    ListTransactionsResponse, ProducerId,
-};
+use kafka_protocol::messages::{DescribeProducersRequest, DescribeProducersResponse, ProducerId};
 use node_core::partition::ProducerSummary;
 use tokio::time::Instant;
 
@@ -18,18 +14,6 @@ use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
 use node_service::{RequestContext, names, route};
-
-/// The states that a transaction has in Kafka.
-const STATES: [&str; 8] = [
-    "Empty",
-    "Ongoing",
-    "PrepareCommit",
-    "PrepareAbort",
-    "CompleteCommit",
-    "CompleteAbort",
-    "Dead",
-    "PrepareEpochFence",
-];
 
 /// Any replica describes its own state, as in Kafka. Clients ask the leader by default.
 pub(super) async fn describe(
@@ -55,7 +39,7 @@ pub(super) async fn describe(
                 Ok(topic) => producers(ctx, topic, number).await,
                 Err(failure) => Err(failure.clone()),
             };
-            let states = Vec::from_iter(found.iter().flatten().map(state));
+            let states = found.clone().unwrap_or_default();
             count += states.len();
             let (code, message) = outcome(found);
             let response = PartitionResponse::default().with_partition_index(number);
@@ -67,14 +51,6 @@ pub(super) async fn describe(
     DescribeProducersResponse::default().with_topics(topics)
 }
 
-pub(super) fn list_transactions(request: ListTransactionsRequest) -> ListTransactionsResponse {
-    let mut unknown = request.state_filters;
-    unknown.retain(|state| !STATES.contains(&state.as_str()));
-    ListTransactionsResponse::default().with_unknown_state_filters(unknown)
-}
-
-/// Checks that the caller may read the topic. The messages are short, as each partition repeats
-/// them.
 fn readable(ctx: &RequestContext, name: &str) -> Result<node_core::ids::TopicName, ItemError> {
     let invalid = |_| failure(ResponseError::InvalidTopicException, "no topic can have this name");
     let name = names::topic(name).map_err(invalid)?;
@@ -87,7 +63,7 @@ async fn producers(
     ctx: &RequestContext,
     topic: &node_core::ids::TopicName,
     number: i32,
-) -> Result<Vec<ProducerSummary>, ItemError> {
+) -> Result<Vec<ProducerState>, ItemError> {
     let cluster_node =
         ctx.cluster_node().map_err(|error| (errors::of(&error), errors::text(&error)))?;
     let group = u32::try_from(number)
@@ -98,17 +74,23 @@ async fn producers(
     let partition = cluster_node.registry().partition(group);
     let partition =
         partition.ok_or(failure(ResponseError::NotLeaderOrFollower, "no replica here"))?;
-    partition.producers(&*ctx.node_ctx.engine).await.map_err(|error| {
+    let producers = partition.producers(&*ctx.node_ctx.engine).await.map_err(|error| {
         tracing::error!(%topic, number, %error, "the producers of a partition can't be read");
         failure(ResponseError::KafkaStorageError, "its producers can't be read; see the node's log")
-    })
+    })?;
+    let open = partition.open_transactions();
+    Ok(producers
+        .iter()
+        .map(|it| state(it, open.of(it.id).and_then(|open| open.base_offset)))
+        .collect())
 }
 
-fn state(producer: &ProducerSummary) -> ProducerState {
+fn state(producer: &ProducerSummary, open_from: Option<u64>) -> ProducerState {
     ProducerState::default()
         .with_producer_id(ProducerId(i64::try_from(producer.id.0).unwrap_or(-1)))
         .with_producer_epoch(producer.epoch.0.into())
         .with_last_sequence(i32::try_from(producer.sequence_last).unwrap_or(-1))
         .with_last_timestamp(i64::try_from(producer.last_use.ms()).unwrap_or(-1))
         .with_coordinator_epoch(-1)
+        .with_current_txn_start_offset(open_from.map_or(-1, u64::cast_signed))
 }

@@ -3,13 +3,14 @@
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
 
-use super::errors;
+use super::{errors, transactions};
 use node_service::{RequestContext, append};
 
 /// Every session of a producer gets a new id, so that none of them can fence another.
 pub(super) async fn init(
     ctx: &RequestContext,
     request: &InitProducerIdRequest,
+    version: i16,
 ) -> InitProducerIdResponse {
     let refused = |error: ResponseError| {
         InitProducerIdResponse::default()
@@ -17,15 +18,16 @@ pub(super) async fn init(
             .with_producer_id(ProducerId(-1))
             .with_producer_epoch(-1)
     };
-    if let Some(id) = &request.transactional_id {
-        // The response has no message field. Of the fatal errors, this is one that clients don't
-        // hide.
-        let id = id.as_str();
-        tracing::warn!(id, "a producer has a transactional.id, and there are no transactions");
-        return refused(ResponseError::TransactionalIdAuthorizationFailed);
-    }
     if (request.producer_id.0 == -1) != (request.producer_epoch == -1) {
         return refused(ResponseError::InvalidRequest);
+    }
+    if let Some(id) = &request.transactional_id {
+        return transactions::init(ctx, id, request, version).await.map_or_else(
+            refused,
+            |(id, epoch)| {
+                InitProducerIdResponse::default().with_producer_id(id).with_producer_epoch(epoch)
+            },
+        );
     }
     match append::new_producer(ctx).await {
         Ok(id) => InitProducerIdResponse::default()

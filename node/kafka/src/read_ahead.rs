@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use node_runtime::limits;
 use node_service::RequestContext;
-use node_service::read::{self, Fetch, Fetched, Reservation};
+use node_service::read::{self, Fetch, Fetched, Isolation, Reservation};
 
 /// Identifies a fetch: its partition, offset and size limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +22,7 @@ pub(super) struct FetchPosition {
     pub(super) partition: GroupId,
     pub(super) offset: u64,
     pub(super) bytes_max: usize,
+    pub(super) isolation: Isolation,
 }
 
 /// The read-ahead state of one connection.

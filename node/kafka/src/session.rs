@@ -110,6 +110,9 @@ impl Session {
         }
         let request = match api::read(peer.host.clone(), message)? {
             Read::Answered(response) => return Ok(ready(response)),
+            Read::Request(request) if request.api.key == ApiKey::ApiVersions => {
+                return Ok(ready(api::versions(&self.ctx, &request)));
+            }
             Read::Request(request) => request,
         };
         if matches!(self.state, State::New) {

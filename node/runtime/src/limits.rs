@@ -13,6 +13,7 @@ mod gateway;
 mod keys;
 mod reads;
 mod records;
+mod transactions;
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -24,6 +25,7 @@ pub use self::gateway::*;
 pub use self::keys::*;
 pub use self::reads::*;
 pub use self::records::*;
+pub use self::transactions::*;
 
 use quipu_batch::BATCH_BYTES_MAX;
 use quipu_proto::MESSAGE_BYTES_MAX;

@@ -20,6 +20,7 @@ use super::unacknowledged::{Arrival, Turn};
 use super::validate::{Budget, Protocol, Rules, Validated};
 use super::{ApiResult, KeyVersion, RequestContext, deadline, keys, route};
 use crate::access::{self, Meter, Operation};
+use crate::transactions::{Scope, TransactionalWrite};
 use node_replica::cluster_node::ClusterNode;
 pub use node_replica::partition::Appended;
 use node_replica::partition::{AppendError, NewAppend, Partition, Ticket};
@@ -45,6 +46,7 @@ pub struct Append {
 /// still have validated.
 pub struct AppendRequest {
     protocol: Protocol,
+    scope: Scope,
     budget: Mutex<Budget>,
 }
 
@@ -106,12 +108,16 @@ pub async fn validate_and_enqueue(
 }
 
 impl AppendRequest {
-    pub fn of_kafka() -> Self {
-        Self::new(Protocol::Kafka)
+    pub fn of_kafka(write: Option<TransactionalWrite>) -> Self {
+        Self { scope: write.map_or(Scope::Plain, Scope::Kafka), ..Self::new(Protocol::Kafka) }
+    }
+
+    pub(crate) fn within(scope: Scope) -> Self {
+        Self { scope, ..Self::new(Protocol::Native) }
     }
 
     fn new(protocol: Protocol) -> Self {
-        Self { protocol, budget: Mutex::default() }
+        Self { protocol, scope: Scope::Plain, budget: Mutex::default() }
     }
 
     /// Like [`enqueue`], for one of the request's batches.
@@ -124,6 +130,9 @@ impl AppendRequest {
         let queued = async {
             let cluster_node = ctx.cluster_node()?;
             let append = request?;
+            if let Scope::Kafka(write) = &self.scope {
+                write.allow(ctx).await?;
+            }
             ctx.allow(Operation::Write, access::topic(&append.partition.topic))?;
             if self.protocol == Protocol::Kafka
                 && cluster_node.metadata().level() >= FeatureLevel::FORGOTTEN_PRODUCERS
@@ -147,7 +156,7 @@ impl AppendRequest {
         }
     }
 
-    async fn validate_and_enqueue(
+    pub(crate) async fn validate_and_enqueue(
         &self,
         cluster_node: Arc<ClusterNode>,
         append: Append,
@@ -160,11 +169,17 @@ impl AppendRequest {
         let routed_by = deadline.min(arrived + limits::CALL_WITHIN);
         let partition = route::partition_to_append_to(&cluster_node, &name, routed_by).await?;
         let target = AppendTarget { cluster_node, partition, name, expect_versions };
-        let rules = target.rules(self.protocol)?;
-        let header = check(&batch, rules.config.max_batch_bytes)?;
-        check_codec(&target.cluster_node, header.compression)?;
-        let size = Size { records: header.record_count, bytes: batch.len() };
-        let log_append_time = rules.config.timestamps.log_append_time;
+        let rules = target.rules(self)?;
+        let has_records = !(rules.is_atomic && batch.is_empty());
+        let header =
+            has_records.then(|| check(&batch, rules.config.max_batch_bytes)).transpose()?;
+        check_codec(&target.cluster_node, header.map(|it| it.compression).unwrap_or_default())?;
+        let step = self
+            .scope
+            .step(&target.cluster_node, &target.partition, header.as_ref(), routed_by)
+            .await?;
+        let size = Size { records: header.map_or(0, |it| it.record_count), bytes: batch.len() };
+        let log_append_time = has_records && rules.config.timestamps.log_append_time;
         // Every batch is validated, but only from this level on can its log entry say so.
         let validated = rules.level >= FeatureLevel::FORGOTTEN_PRODUCERS;
         let has_disk_tables = rules.level >= FeatureLevel::KEYS_ON_DISK;
@@ -174,13 +189,14 @@ impl AppendRequest {
         // against the limit on append bytes in flight. So a request has at most one batch waiting
         // for the decoding threads, and at most one whose key hashes are not counted.
         let mut budget = timeout_at(deadline, self.budget.lock()).await.map_err(busy)?;
-        let checked = timeout_at(deadline, budget.validate(batch, &header, rules).boxed()).await;
+        let checked =
+            timeout_at(deadline, budget.validate(batch, header.as_ref(), rules).boxed()).await;
         if !was_indexed
             && matches!(&checked, Ok(Err(error)) if error.code == ErrorCode::KeysNotIndexed)
         {
             // The setting may have been acknowledged before this node has heard of it.
             route::fresh_metadata(&target.cluster_node, deadline).boxed().await?;
-            if target.rules(self.protocol)?.config.keys_indexed {
+            if target.rules(self)?.config.keys_indexed {
                 return Err(ApiError::too_late("reading the topic's new settings"));
             }
         }
@@ -195,7 +211,9 @@ impl AppendRequest {
         }
         let any_sequence = turn.is_some_and(|turn| target.takes_any_sequence(turn));
         let append = NewAppend {
-            batch,
+            batch: self.scope.stamp(batch),
+            step,
+            waits_for_locks: !matches!(self.scope, Scope::Atomic { waits: false, .. }),
             expect_end_offset,
             keys,
             ids,
@@ -228,6 +246,7 @@ fn check(bytes: &[u8], max_batch_bytes: u32) -> Result<BatchHeader, ApiError> {
         return Err(ApiError::batch_too_large(bytes.len(), max_batch_bytes));
     }
     match BatchHeader::parse(bytes) {
+        Ok(header) if header.is_control() => Err(ApiError::of_batch(&BatchError::Control)),
         Ok(header) if header.log_append_time => Err(ApiError::of_batch(&BatchError::LogAppendTime)),
         parsed => parsed.map_err(|error| ApiError::of_batch(&error)),
     }
@@ -299,7 +318,7 @@ impl PendingAppend {
 }
 
 impl AppendTarget {
-    fn rules(&self, protocol: Protocol) -> Result<Rules, ApiError> {
+    fn rules(&self, request: &AppendRequest) -> Result<Rules, ApiError> {
         let metadata = self.cluster_node.metadata();
         let topic = &self.name.topic;
         let record = metadata.topics().get(topic);
@@ -317,7 +336,8 @@ impl AppendTarget {
             name: self.name.clone(),
             partition_count: count.ok_or_else(|| ApiError::unknown_topic(topic.as_str()))?,
             config,
-            protocol,
+            protocol: request.protocol,
+            is_atomic: matches!(request.scope, Scope::Atomic { .. }),
             level: metadata.level(),
             now_ms: self.cluster_node.clock().now_ms(),
             expect_versions: self.expect_versions.clone(),

@@ -39,7 +39,7 @@ pub(super) fn of_batch(
         }
         return Ok(None);
     }
-    let mut keys = read_keys(records, &rules.expect_versions)?;
+    let mut keys = read_keys(Some(records), &rules.expect_versions, |key| rules.may_expect(key))?;
     if has_conditions {
         if rules.level < FeatureLevel::KEYS_ON_DISK {
             // Kafka's producers would get NOT_SUPPORTED as an unsupported codec.
@@ -94,15 +94,19 @@ fn read_conditions(records: &Records) -> Result<Vec<RecordCondition>, ApiError> 
     Ok(conditions)
 }
 
-fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, ApiError> {
+pub(super) fn read_keys(
+    records: Option<&Records>,
+    expected: &[KeyVersion],
+    may_expect: impl Fn(&[u8]) -> bool,
+) -> Result<BatchKeys, ApiError> {
     if expected.len() > EXPECTED_VERSIONS_MAX {
         let count = expected.len();
         return Err(ApiError::invalid(format!(
             "expect_versions: an append has at most {EXPECTED_VERSIONS_MAX}, this one has {count}"
         )));
     }
-    let records =
-        Vec::from_iter(records.views().flatten().map(|record| record.key.map(KeyHash::of)));
+    let views = records.into_iter().flat_map(|records| records.views().flatten());
+    let records = Vec::from_iter(views.map(|record| record.key.map(KeyHash::of)));
     let own: BTreeSet<KeyHash> = match expected {
         [] => BTreeSet::new(),
         [..] => records.iter().copied().flatten().collect(),
@@ -110,7 +114,7 @@ fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, Ap
     let expected = expected.iter().map(|expected| {
         let key = KeyHash::of(&expected.key);
         // A key that is not in the batch may belong to another partition, which counts its version.
-        if own.contains(&key) {
+        if own.contains(&key) || may_expect(&expected.key) {
             Ok(ExpectedVersion { key, version: expected.version })
         } else {
             Err(ApiError::invalid(format!(
@@ -141,6 +145,10 @@ mod tests {
 
     fn expect(key: &'static str, version: u64) -> KeyVersion {
         KeyVersion { key: key.into(), version }
+    }
+
+    fn read_keys(records: &Records, expected: &[KeyVersion]) -> Result<BatchKeys, ApiError> {
+        super::read_keys(Some(records), expected, |_| false)
     }
 
     #[test]

@@ -39,6 +39,7 @@ pub mod read;
 pub mod replicas;
 pub mod route;
 pub mod topics;
+pub mod transactions;
 pub mod trim;
 
 mod concurrency_limit;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use node_core::ids::{GroupName, TopicName};
+use node_core::ids::{GroupName, TopicName, TransactionalId};
 
 use super::error::ApiError;
 
@@ -29,6 +29,10 @@ pub fn group(name: &str) -> Result<GroupName, ApiError> {
 
 pub fn partition(topic_name: &str, number: u32) -> Result<TopicPartition, ApiError> {
     Ok(TopicPartition { topic: topic(topic_name)?, number })
+}
+
+pub fn transactional_id(id: &str) -> Result<TransactionalId, ApiError> {
+    TransactionalId::new(id).map_err(|error| ApiError::invalid(error.to_string()))
 }
 
 #[cfg(test)]

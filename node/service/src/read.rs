@@ -25,7 +25,7 @@ use super::{ApiResult, RequestContext, route};
 use crate::access::{self, Meter, Operation};
 use node_replica::cluster_node::ClusterNode;
 pub use node_replica::partition::{
-    FetchQuery, Fetched, Level, OffsetPosition, OffsetsFound, ReadMemory, Reservation,
+    FetchQuery, Fetched, Isolation, Level, OffsetPosition, OffsetsFound, ReadMemory, Reservation,
 };
 use node_replica::partition::{OffsetQuery, Partition, ReadError};
 use node_runtime::limits;
@@ -45,6 +45,7 @@ pub struct Fetch {
     /// Capped at [`limits::FETCH_WAIT_MAX`].
     pub wait: Duration,
     pub level: Level,
+    pub isolation: Isolation,
 }
 
 /// A request to look up an offset.
@@ -52,6 +53,7 @@ pub struct Fetch {
 pub struct FindOffset {
     pub partition: TopicPartition,
     pub position: OffsetPosition,
+    pub isolation: Isolation,
     pub level: Level,
 }
 
@@ -81,6 +83,7 @@ impl Fetch {
             bytes_min,
             wait_until: now + wait.min(limits::FETCH_WAIT_MAX),
             level: self.level,
+            isolation: self.isolation,
             deadline: now + limits::CALL_WITHIN,
         }
     }
@@ -94,11 +97,11 @@ pub async fn find_offset(
 ) -> Result<OffsetsFound, ApiError> {
     let found = async {
         ctx.cluster_node()?;
-        let FindOffset { partition, position, level } = request?;
+        let FindOffset { partition, position, isolation, level } = request?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         let source = Source::open_to(ctx, Operation::Describe, partition, deadline).await?;
         let may_store = source.cluster_node.metadata().level() >= FeatureLevel::TIME_RANGES;
-        let query = OffsetQuery { position, level, deadline, search_until, may_store };
+        let query = OffsetQuery { position, isolation, level, deadline, search_until, may_store };
         let wait_max = search_until.saturating_duration_since(Instant::now());
         let mut memory = ctx.read_memory.reservation(wait_max);
         let found = source.partition.find_offset(query, &mut memory).boxed().await;
@@ -224,6 +227,7 @@ mod tests {
 
     fn fetch() -> Fetch {
         Fetch {
+            isolation: Isolation::Native,
             partition: names::partition("t", 0).expect("a name"),
             topic_id: None,
             offset: 7,

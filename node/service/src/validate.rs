@@ -47,6 +47,8 @@ pub(super) struct Rules {
     pub(super) level: FeatureLevel,
     pub(super) now_ms: u64,
     pub(super) expect_versions: Vec<KeyVersion>,
+    /// The batch is a part of an atomic append.
+    pub(super) is_atomic: bool,
 }
 
 /// A validated batch, ready to be proposed. It keeps no decompressed records in memory.
@@ -85,9 +87,10 @@ impl Budget {
     pub(super) async fn validate(
         &mut self,
         batch: Bytes,
-        header: &BatchHeader,
+        header: Option<&BatchHeader>,
         rules: Rules,
     ) -> Result<Validated, ApiError> {
+        let Some(header) = header else { return rules.without_records() };
         if header.compression == Compression::None && batch.len() <= self.inline_bytes {
             self.inline_bytes -= batch.len();
             let records = quipu_batch::records(batch.clone());
@@ -115,6 +118,28 @@ impl Budget {
 }
 
 impl Rules {
+    /// Whether the batch may expect a version of a key that it does not write.
+    pub(super) fn may_expect(&self, key: &[u8]) -> bool {
+        self.is_atomic
+            && Partition::of_key(self.config.partitioner, key, self.partition_count)
+                == self.name.number
+    }
+
+    /// A part of an atomic append that only expects versions.
+    pub(super) fn without_records(&self) -> Result<Validated, ApiError> {
+        if !self.config.keys_indexed {
+            return Err(ApiError::keys_not_indexed(self.name.topic.as_str()));
+        }
+        let window_ms = self.config.events.ids_window_ms;
+        let ids =
+            self.config.events.ids_unique.then(|| BatchIds { window_ms, records: Vec::new() });
+        Ok(Validated {
+            batch: Bytes::new(),
+            keys: Some(keys::read_keys(None, &self.expect_versions, |key| self.may_expect(key))?),
+            ids,
+        })
+    }
+
     fn apply(&self, batch: Bytes, records: &Records) -> Result<Validated, ApiError> {
         let found = self.examine(records).map_err(|error| ApiError::of_batch(&error))?;
         let topic = &self.name.topic;

@@ -214,6 +214,16 @@ pub fn back_pointers(group: GroupId, offset_last: u64) -> Bytes {
     of_number(KeyKind::BackPointers, group, offset_last)
 }
 
+/// Key of [`KeyKind::Intent`].
+pub fn intent(group: GroupId, number: u64) -> Bytes {
+    of_number(KeyKind::Intent, group, number)
+}
+
+/// Key of [`KeyKind::Aborted`].
+pub fn aborted(group: GroupId, marker_offset: u64) -> Bytes {
+    of_number(KeyKind::Aborted, group, marker_offset)
+}
+
 /// Key of [`KeyKind::PageCursor`].
 pub fn page_cursor(group: GroupId, index: u64) -> Bytes {
     of_number(KeyKind::PageCursor, group, index)

@@ -44,10 +44,10 @@ pub enum BatchError {
         /// The number as read, 5 to 7.
         codec: u16,
     },
-    /// The batch was written inside a Kafka transaction.
-    #[error("transactional batches are not supported")]
+    /// A transactional batch was appended outside a transaction.
+    #[error("a transactional batch needs a transaction")]
     Transactional,
-    /// A transaction marker; only a Kafka broker writes these.
+    /// A transaction marker; only a node writes these.
     #[error("control batches are not accepted")]
     Control,
     /// A producer set the log-append-time attribute, which only a node may set.

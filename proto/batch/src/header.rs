@@ -34,12 +34,13 @@ pub(crate) const MAGIC: usize = 16;
 pub(crate) const CHECKSUM: Range<usize> = 17..21;
 pub(crate) const ATTRIBUTES: Range<usize> = 21..23;
 pub(crate) const MAX_TIMESTAMP: Range<usize> = 35..43;
+pub(crate) const PRODUCER: Range<usize> = 43..57;
 pub(crate) const MAGIC_V2: u8 = 2;
 
 const CODEC_MASK: u16 = 0b111;
 pub(crate) const LOG_APPEND_TIME: u16 = 1 << 3;
-const TRANSACTIONAL: u16 = 1 << 4;
-const CONTROL: u16 = 1 << 5;
+pub(crate) const TRANSACTIONAL: u16 = 1 << 4;
+pub(crate) const CONTROL: u16 = 1 << 5;
 const KNOWN_ATTRIBUTES: u16 = CODEC_MASK | LOG_APPEND_TIME | TRANSACTIONAL | CONTROL;
 
 /// A validated batch header.
@@ -67,6 +68,7 @@ pub struct BatchHeader {
     /// Records in the batch, at least one.
     pub record_count: u32,
     producer: Option<ProducerIdentity>,
+    attributes: u16,
 }
 
 /// A batch's producer and sequence number, by which a partition recognises duplicates.
@@ -115,12 +117,14 @@ impl BatchHeader {
             i32::from_be_bytes(field(header, 57)),
             i32::from_be_bytes(field(header, 23)),
         )?;
+        let last_offset_delta = record_count - 1;
+        let is_control = attributes & CONTROL != 0;
+        let record_count = if is_control { 0 } else { record_count };
         let records_bytes = size_bytes - HEADER_BYTES;
         let records_max = records_bytes / RECORD_BYTES_MIN;
         if compression == Compression::None && count_to_usize(record_count) > records_max {
             return Err(BatchError::TooManyRecordsForSize { record_count, records_bytes });
         }
-        let last_offset_delta = record_count - 1;
         Ok(BatchHeader {
             base_offset: check_base_offset(
                 i64::from_be_bytes(field(header, BASE_OFFSET.start)),
@@ -138,8 +142,9 @@ impl BatchHeader {
             producer: check_producer(
                 i64::from_be_bytes(field(header, 43)),
                 i16::from_be_bytes(field(header, 51)),
-                i32::from_be_bytes(field(header, 53)),
+                if is_control { 0 } else { i32::from_be_bytes(field(header, 53)) },
             )?,
+            attributes,
         })
     }
 
@@ -159,6 +164,19 @@ impl BatchHeader {
     #[must_use]
     pub fn producer(&self) -> Option<ProducerIdentity> {
         self.producer
+    }
+
+    /// Whether the batch was written in a transaction.
+    #[must_use]
+    pub fn is_transactional(&self) -> bool {
+        self.attributes & TRANSACTIONAL != 0
+    }
+
+    /// Whether this is a transaction marker, or stands for aborted records. Such a batch takes
+    /// offsets, but has no records for a reader: its `record_count` is 0.
+    #[must_use]
+    pub fn is_control(&self) -> bool {
+        self.attributes & CONTROL != 0
     }
 
     /// The timestamp that readers see of a record to which its producer gave `created_ms`.
@@ -244,12 +262,6 @@ fn check_attributes(attributes: u16) -> Result<Compression, BatchError> {
     let bits = attributes & !KNOWN_ATTRIBUTES;
     if bits != 0 {
         return Err(BatchError::UnknownAttributes { bits });
-    }
-    if attributes & CONTROL != 0 {
-        return Err(BatchError::Control);
-    }
-    if attributes & TRANSACTIONAL != 0 {
-        return Err(BatchError::Transactional);
     }
     match attributes & CODEC_MASK {
         0 => Ok(Compression::None),
@@ -338,8 +350,6 @@ mod tests {
 
     #[test]
     fn unsupported_attributes_are_rejected() {
-        assert_eq!(parse_with_attributes(TRANSACTIONAL), Err(BatchError::Transactional));
-        assert_eq!(parse_with_attributes(CONTROL | TRANSACTIONAL), Err(BatchError::Control));
         let unknown = BatchError::UnknownAttributes { bits: 0x0040 };
         assert_eq!(parse_with_attributes(0x0040), Err(unknown));
     }

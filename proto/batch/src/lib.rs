@@ -28,6 +28,7 @@ mod record;
 mod records;
 mod stored;
 mod thinned;
+pub mod transactional;
 mod varint;
 mod view;
 

@@ -30,7 +30,11 @@ pub fn records(batch: Bytes) -> Result<Records, BatchError> {
 pub fn records_within(batch: Bytes, bytes_max: usize) -> Result<Records, BatchError> {
     let header = verify(&batch)?;
     let bytes_max = bytes_max.min(DECOMPRESSED_BYTES_MAX);
-    let body = codec::decompress(header.compression, batch.slice(HEADER_BYTES..), bytes_max)?;
+    let body = if header.is_control() {
+        Bytes::new()
+    } else {
+        codec::decompress(header.compression, batch.slice(HEADER_BYTES..), bytes_max)?
+    };
     Ok(Records { header, body, next: ReadPosition::default(), failed: false })
 }
 

@@ -68,6 +68,11 @@ fn retimed(batch: &[u8], timestamp_ms: i64, attributes: u16) -> Bytes {
     assert!(batch.len() >= HEADER_BYTES, "retimed {} bytes, less than a header", batch.len());
     let mut batch = batch.to_vec();
     batch[MAX_TIMESTAMP].copy_from_slice(&timestamp_ms.to_be_bytes());
+    seal(batch, attributes)
+}
+
+/// Sets more bits of the attributes, and renews the checksum.
+pub(crate) fn seal(mut batch: Vec<u8>, attributes: u16) -> Bytes {
     for (byte, added) in batch[ATTRIBUTES].iter_mut().zip(attributes.to_be_bytes()) {
         *byte |= added;
     }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::error::BatchError;
 use crate::header::{
     ATTRIBUTES, BatchHeader, CHECKSUM, HEADER_BYTES, LENGTH, LENGTH_PREFIX_BYTES, LOG_APPEND_TIME,
+    TRANSACTIONAL,
 };
 use crate::record::{self, Deltas};
 use crate::records::records;
@@ -39,7 +40,7 @@ pub fn without(batch: Bytes, left_out: &[u32]) -> Result<Vec<u8>, BatchError> {
     }
     let length = u32::try_from(thinned.len() - LENGTH_PREFIX_BYTES).unwrap_or(u32::MAX);
     thinned[LENGTH].copy_from_slice(&length.to_be_bytes());
-    let attributes = if log_append_time { LOG_APPEND_TIME } else { 0 };
+    let attributes = u16::from(batch[ATTRIBUTES.end - 1]) & (LOG_APPEND_TIME | TRANSACTIONAL);
     thinned[ATTRIBUTES].copy_from_slice(&attributes.to_be_bytes());
     thinned[LAST_OFFSET_DELTA..][..4].copy_from_slice(&count.saturating_sub(1).to_be_bytes());
     thinned[RECORD_COUNT..][..4].copy_from_slice(&count.to_be_bytes());

@@ -43,6 +43,9 @@ pub(crate) enum BenchCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ConditionalBenchArgs {
+    /// Append atomically to two keys in different partitions instead
+    #[arg(long)]
+    pub(crate) transfer: bool,
     /// How long the writer is measured
     #[arg(long, value_name = "S", default_value_t = 5,
         value_parser = clap::value_parser!(u64).range(1..=3_600))]

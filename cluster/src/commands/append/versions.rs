@@ -6,12 +6,11 @@ use bytes::Bytes;
 use quipu_client::{AppendOptions, Client, KeyVersion, ReadKeyOptions, Topic};
 use tokio::time::{Instant, timeout};
 
-use super::{Records, compression, has_setting, note_repeats, report};
+use super::{Records, compression, has_setting, note_repeats, report, summary_of_one_call};
 use crate::args::GlobalArgs;
 use crate::deliveries::{OffsetSpan, Summary};
 use crate::input::Parsed;
 use crate::interrupts::FINAL_REQUEST_TIMEOUT;
-use crate::latency::{Latencies, per_second, seconds};
 
 /// Appends all records as one atomic batch, if the expected end offset and key version match.
 pub(super) async fn append_if(
@@ -61,22 +60,11 @@ pub(super) async fn append_if(
         note_repeats(topic, "all of them");
     }
     let count = u64::from(appended.record_count);
-    let mut latencies = Latencies::new();
-    latencies.record(elapsed);
+
     let span = appended
         .base_offset
         .map(|first| (partition.to_string(), OffsetSpan { first, last: first + count - 1 }));
-    let mut summary = Summary {
-        version: None,
-        records: count,
-        acked: count,
-        failed: 0,
-        partitions: span.into_iter().collect(),
-        seconds: seconds(elapsed),
-        records_per_s: per_second(count, elapsed),
-        p50_ms: latencies.percentile_ms(0.5),
-        p99_ms: latencies.percentile_ms(0.99),
-    };
+    let mut summary = summary_of_one_call(count, span, elapsed);
     summary.version = match args.expect_version {
         // Repeated events don't count, so only a read can tell the version with `ids=unique`.
         Some(before) if !has_setting(topic, "ids", "unique") => Some(before + count),

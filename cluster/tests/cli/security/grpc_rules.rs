@@ -11,6 +11,12 @@ use super::wire::check_needs;
 const TABLE: &[(&str, &str, &str)] = &[
     ("DescribeCluster NewProducer ListTopics ListGroups", "", ""),
     ("Append", "1=t", "write topic:t"),
+    (
+        "AppendAtomic",
+        "3{ 1=t 4{ 1=k } } 4{ 1=g 2{ 1=t } }",
+        "write topic:t, read group:g, read topic:t",
+    ),
+    ("AbortTransaction", "1=x", "alter cluster"),
     ("AppendStream", "2{ 1=t }", "write topic:t"),
     ("Fetch Follow Find ListKeys Decode State", "1=t", "read topic:t"),
     ("Get Trace", "1=id 2=t", "read topic:t"),
@@ -32,7 +38,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("DeleteGroup", "1=g", "delete group:g"),
     ("Health InspectNode DescribeFeatures DescribeNodes", "", "describe cluster"),
     ("PlanRebalance DescribeReplica DescribeAccess", "", "describe cluster"),
-    ("ListMoves DescribeTraffic", "", "describe cluster"),
+    ("ListTransactions ListMoves DescribeTraffic", "", "describe cluster"),
     ("MoveReplicas", "1=t", "cluster-action cluster"),
     ("Explain", "1{ 1=bob 2=all 3=cluster }", "describe cluster"),
     ("InitCluster FinalizeLevel PlaceReplicas MoveLeader", "", "cluster-action cluster"),

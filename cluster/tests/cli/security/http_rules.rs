@@ -13,6 +13,7 @@ use super::wire::check_needs;
 const TABLE: &[(&str, &str, &str)] = &[
     ("list_topics list_groups", "", ""),
     ("append append_to_key", "{}", "write topic:t"),
+    ("append_atomic", r#"{"parts":[{"topic":"t","events":[1]}]}"#, "write topic:t"),
     ("read follow list_keys read_key state history diff", "", "read topic:t"),
     ("get trace", "?id=1&topics=t", "read topic:t"),
     ("describe_topic list_partitions", "", "describe topic:t"),

@@ -52,11 +52,52 @@ impl Table {
         assert!(Box::pin(send(None)).await.is_err(), "{name} is served without a login");
         let is_denied = async || {
             let response = format!("{:?}", send(Some("ann")).await.unwrap());
-            // Codes 29 to 31: topic, group or cluster authorization failed.
-            (29..=31).any(|code| response.contains(&format!(" error_code: {code}")))
+            // Codes 29 to 31 and 53: authorization failed.
+            (29..=31).chain([53]).any(|code| response.contains(&format!("error_code: {code}")))
         };
         Box::pin(check_needs(&self.owner, name, needs, is_denied)).await;
         self.decided.insert(R::KEY);
+    }
+
+    async fn transactions(&mut self) {
+        fn id() -> TransactionalId {
+            TransactionalId("x".into())
+        }
+        let write = "write transactional-id:x";
+        self.row::<InitProducerIdRequest>(5, write, |request| {
+            (request.transactional_id, request.transaction_timeout_ms) = (Some(id()), 1_000);
+        })
+        .await;
+        let with_topic = &format!("{write}, write topic:orders");
+        self.row::<ProduceRequest>(12, with_topic, |request| {
+            (request.transactional_id, request.acks) = (Some(id()), -1);
+            push_default(&mut request.topic_data).name = topic();
+            push_default(&mut request.topic_data[0].partition_data);
+        })
+        .await;
+        self.row::<AddPartitionsToTxnRequest>(3, with_topic, |request| {
+            request.v3_and_below_transactional_id = id();
+            partition!(request.v3_and_below_topics, name);
+        })
+        .await;
+        self.row::<AddOffsetsToTxnRequest>(3, &format!("{write}, read group:g"), |request| {
+            (request.transactional_id, request.group_id) = (id(), group());
+        })
+        .await;
+        self.row::<TxnOffsetCommitRequest>(5, &format!("{write}, {MEMBER}"), |request| {
+            (request.transactional_id, request.group_id) = (id(), group());
+            partition!(request.topics, name);
+        })
+        .await;
+        self.row::<EndTxnRequest>(5, write, |request| request.transactional_id = id()).await;
+        self.row::<DescribeTransactionsRequest>(0, "describe transactional-id:x", |request| {
+            request.transactional_ids.push(id());
+        })
+        .await;
+        self.row::<WriteTxnMarkersRequest>(1, "alter cluster", |request| {
+            push_default(&mut push_default(&mut request.markers).topics).partition_indexes.push(0);
+        })
+        .await;
     }
 
     async fn records(&mut self) {
@@ -229,6 +270,7 @@ async fn every_request_needs_what_was_decided_for_it() {
     let all = cluster.kafka(None).await.call(0, &ApiVersionsRequest::default()).await.unwrap();
     let mut table = Table { cluster, owner, decided: BEFORE_LOGIN.map(|key| key as i16).into() };
     table.records().await;
+    table.transactions().await;
     table.groups().await;
     table.topics().await;
     table.cluster().await;

@@ -69,10 +69,11 @@ numbered! {
         Topic 2 "topic",
         Group 3 "group",
         Cluster 4 "cluster",
+        TransactionalId 5 "transactional-id",
     }
 }
 
-/// One topic, one group, or the cluster, whose name is empty.
+/// One topic, group or transactional id, or the cluster, whose name is empty.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Resource<'a>(pub ResourceKind, pub &'a str);
 
@@ -121,6 +122,9 @@ impl Access {
         let is_never_checked = match (kind, operation) {
             // Kafka's tools grant this along with `write`, which is all a producer needs here.
             (_, IdempotentWrite) => !rule.allows,
+            (ResourceKind::TransactionalId, _) => {
+                !matches!(operation, Write | Operation::Describe | Operation::All)
+            }
             (ResourceKind::Topic | ResourceKind::Group, ClusterAction)
             | (ResourceKind::Group, Write | Create | Alter)
             | (ResourceKind::Cluster, Read | Write | Delete) => true,
@@ -190,7 +194,8 @@ impl FromStr for Pattern {
         let (kind, name) = text.split_once(':').unwrap_or((text, ""));
         let kind =
             kind.parse().ok().filter(|kind| (*kind == ResourceKind::Cluster) == name.is_empty());
-        let wrong = || format!("{text:?} is not topic:NAME, group:NAME or cluster");
+        let wrong =
+            || format!("{text:?} is not topic:NAME, group:NAME, transactional-id:NAME or cluster");
         Ok(Pattern { kind: kind.ok_or_else(wrong)?, name: name.to_owned() })
     }
 }

@@ -5,6 +5,7 @@ use super::{
     TokenRecord, Verifier,
 };
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::features::FeatureLevel;
 use crate::limits::{ACCESS_NAME_BYTES_MAX, ACCESS_ROWS_MAX, SALT_BYTES_MAX};
 
 /// In a snapshot each user takes up to three changes: itself and two passwords.
@@ -14,6 +15,14 @@ const CHANGES_MAX: usize = 3 * ACCESS_ROWS_MAX;
 const HIDDEN_BYTES_MAX: usize = 128;
 
 impl AccessChanges {
+    pub(crate) fn known_since(&self) -> FeatureLevel {
+        let names_transactional_id = self.changes.iter().any(|change| {
+            matches!(change, AccessChange::AddRule(rule) | AccessChange::RemoveRule(rule)
+            if rule.resources.kind == ResourceKind::TransactionalId)
+        });
+        if names_transactional_id { FeatureLevel::TRANSACTIONS } else { FeatureLevel::ACCESS }
+    }
+
     pub(crate) fn write(&self, writer: &mut Writer) {
         writer.bytes(&self.pepper.0);
         writer.list(&self.changes, CHANGES_MAX, |writer, change| change.write(writer));

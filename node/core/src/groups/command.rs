@@ -9,11 +9,15 @@ use super::deletion::DeleteOffsets;
 use super::expiry::ExpireOffsets;
 use super::heartbeat::{Heartbeat, TopicUpdate};
 use super::kafka::KafkaHeartbeat;
+use super::pending::StageOffsets;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{Generation, GroupName, MemberId, TopicName};
-use crate::limits::{COMMIT_OFFSETS_MAX, GROUP_MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX};
+use crate::limits::{
+    COMMIT_OFFSETS_MAX, GROUP_MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX, TRANSACTION_COMMANDS_MAX,
+};
 use crate::time::EntryTime;
+use crate::transactions::Command;
 
 const VERSION: u8 = 1;
 const KIND_COMMIT: u8 = 1;
@@ -33,6 +37,8 @@ const KIND_KAFKA_COMMIT: u8 = 34;
 /// As [`KIND_KAFKA_HEARTBEAT`], from a member that requests [`Assignor::Range`].
 const KIND_RANGE_HEARTBEAT: u8 = 35;
 const KIND_EXPIRE_OFFSETS: u8 = 36;
+const KIND_TRANSACTIONS: u8 = 37;
+const KIND_STAGE: u8 = 38;
 
 /// The smallest encoded offset: no metadata, and a one-letter topic name.
 const OFFSET_BYTES_MIN: usize = 4 + 1 + 4 + 8 + 1;
@@ -45,12 +51,16 @@ pub enum GroupCommand {
     /// Commits offsets of one group atomically.
     Commit(CommitOffsets),
     /// Deletes a group and all its offsets.
-    Delete { group: GroupName },
+    Delete {
+        group: GroupName,
+    },
     /// Deletes some offsets of a group. Known since [`FeatureLevel::KAFKA`].
     DeleteOffsets(DeleteOffsets),
     /// Deletes all groups' offsets for a deleted topic, so that they are not mistaken for those of
     /// a new topic of the same name.
-    ForgetTopic { topic: TopicName },
+    ForgetTopic {
+        topic: TopicName,
+    },
     /// A member joins, releases partitions, or changes its subscription.
     Heartbeat(Heartbeat),
     /// As `Heartbeat`, for a KIP-848 consumer.
@@ -76,6 +86,12 @@ pub enum GroupCommand {
     },
     /// About a classic group.
     Classic(ClassicCommand),
+    /// Up to [`TRANSACTION_COMMANDS_MAX`] commands, each applied on its own.
+    Transactions {
+        commands: Vec<Command>,
+        time: EntryTime,
+    },
+    Stage(StageOffsets),
 }
 
 /// A member leaves its group.
@@ -217,6 +233,17 @@ impl GroupCommand {
                 assert!(classic.is_valid(), "a command that breaks the limits: {classic:?}");
                 classic.write(writer);
             }
+            GroupCommand::Transactions { commands, time } => {
+                writer.u8(KIND_TRANSACTIONS);
+                writer.u64(time.0);
+                writer.list(commands, TRANSACTION_COMMANDS_MAX, |writer, command| {
+                    command.write(writer)
+                });
+            }
+            GroupCommand::Stage(stage) => {
+                writer.u8(KIND_STAGE);
+                stage.write(writer);
+            }
         }
     }
 
@@ -233,6 +260,9 @@ impl GroupCommand {
             | GroupCommand::DeleteOffsets(_)
             | GroupCommand::KafkaHeartbeat(_) => FeatureLevel::KAFKA,
             GroupCommand::TopicsRead { .. } => FeatureLevel::TOPICS_GROW,
+            GroupCommand::Transactions { .. } | GroupCommand::Stage(_) => {
+                FeatureLevel::TRANSACTIONS
+            }
             GroupCommand::Commit(_)
             | GroupCommand::Delete { .. }
             | GroupCommand::ForgetTopic { .. }
@@ -281,6 +311,11 @@ impl GroupCommand {
                 time: EntryTime(reader.u64()?),
                 topic_update: TopicUpdate::read(reader)?,
             },
+            KIND_TRANSACTIONS => GroupCommand::Transactions {
+                time: EntryTime(reader.u64()?),
+                commands: reader.list(TRANSACTION_COMMANDS_MAX, 8, Command::read)?,
+            },
+            KIND_STAGE => GroupCommand::Stage(StageOffsets::read(reader)?),
             kind => match ClassicCommand::read(kind, reader)? {
                 Some(classic) => GroupCommand::Classic(classic),
                 None => return Err(reader.unknown_kind(kind)),
@@ -316,9 +351,10 @@ impl GroupCommand {
             GroupCommand::Leave(leave) => leave.time,
             GroupCommand::Expire(expire) => expire.time,
             GroupCommand::ExpireOffsets(expire) => expire.time,
-            GroupCommand::TopicsChanged { time, .. } | GroupCommand::TopicsRead { time, .. } => {
-                *time
-            }
+            GroupCommand::Stage(stage) => stage.commit.time,
+            GroupCommand::Transactions { time, .. }
+            | GroupCommand::TopicsChanged { time, .. }
+            | GroupCommand::TopicsRead { time, .. } => *time,
             GroupCommand::Classic(classic) => classic.time(),
         }
     }

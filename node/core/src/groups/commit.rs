@@ -1,10 +1,9 @@
 //! Committed group offsets: who may commit them, and the check that they don't move backwards.
 
-use std::collections::BTreeMap;
-
+use super::pending::Offsets;
 use super::{CommitOffsets, GroupOutcome, GroupTable, OffsetCommit};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::ids::TopicName;
+use crate::ids::{GroupName, TopicName};
 use crate::limits::{
     COMMIT_BYTES_MAX, COMMIT_OFFSETS_MAX, GROUP_TABLE_BYTES_MAX, OFFSET_METADATA_BYTES_MAX,
 };
@@ -106,9 +105,24 @@ impl GroupTable {
         commit: &CommitOffsets,
         may_go_back: bool,
     ) -> GroupOutcome {
-        let known = self.groups.get(&commit.group);
-        let current = known.map(|group| &group.offsets);
-        let mut staged: BTreeMap<(TopicName, u32), GroupOffset> = BTreeMap::new();
+        match self.check_offsets(commit, may_go_back) {
+            Ok(offsets) => {
+                self.pending.supersede(usize::MAX, &commit.group, &offsets, may_go_back);
+                self.put_offsets(&commit.group, offsets);
+                GroupOutcome::Committed
+            }
+            Err(refused) => refused,
+        }
+    }
+
+    /// The offsets that a commit would store.
+    pub(super) fn check_offsets(
+        &self,
+        commit: &CommitOffsets,
+        may_go_back: bool,
+    ) -> Result<Offsets, GroupOutcome> {
+        let current = self.offsets(&commit.group);
+        let mut staged = Offsets::new();
         for wanted in &commit.offsets {
             let key = (wanted.topic.clone(), wanted.partition);
             let stored = staged.get(&key).or_else(|| current?.get(&key));
@@ -119,7 +133,7 @@ impl GroupTable {
             {
                 let committed = stored.offset;
                 let (topic, partition) = key;
-                return GroupOutcome::Regression { topic, partition, committed };
+                return Err(GroupOutcome::Regression { topic, partition, committed });
             }
             let offset = GroupOffset {
                 offset: wanted.offset,
@@ -129,23 +143,30 @@ impl GroupTable {
             };
             staged.insert(key, offset);
         }
-        let freed = staged.keys().filter_map(|key| Some(offset_bytes(key, current?.get(key)?)));
-        let freed: usize = freed.sum();
-        let added: usize = staged.iter().map(|(key, offset)| offset_bytes(key, offset)).sum();
-        let name_bytes = if known.is_none() { commit.group.as_str().len() } else { 0 };
-        let bytes = self.bytes - freed + added + name_bytes;
-        if bytes > GROUP_TABLE_BYTES_MAX && bytes > self.bytes {
-            return GroupOutcome::TableFull { limit_bytes: GROUP_TABLE_BYTES_MAX };
+        if self.bytes_with(&commit.group, &staged) > GROUP_TABLE_BYTES_MAX.max(self.bytes) {
+            return Err(GroupOutcome::TableFull { limit_bytes: GROUP_TABLE_BYTES_MAX });
         }
-        if !staged.is_empty() {
-            self.bytes = bytes;
-            self.groups.entry(commit.group.clone()).or_default().offsets.extend(staged);
+        Ok(staged)
+    }
+
+    pub(super) fn put_offsets(&mut self, group: &GroupName, offsets: Offsets) {
+        if !offsets.is_empty() {
+            self.bytes = self.bytes_with(group, &offsets);
+            self.groups.entry(group.clone()).or_default().offsets.extend(offsets);
         }
-        GroupOutcome::Committed
+    }
+
+    /// The table's size once a group has these offsets.
+    fn bytes_with(&self, group: &GroupName, offsets: &Offsets) -> usize {
+        let current = self.offsets(group);
+        let freed = offsets.keys().filter_map(|key| Some(offset_bytes(key, current?.get(key)?)));
+        let added: usize = offsets.iter().map(|(key, offset)| offset_bytes(key, offset)).sum();
+        let name_bytes = if current.is_none() { group.as_str().len() } else { 0 };
+        self.bytes - freed.sum::<usize>() + added + name_bytes
     }
 
     /// Validates the committer: it must own every partition. Anyone may commit to an empty group.
-    fn may_commit(&self, commit: &CommitOffsets) -> Result<(), GroupOutcome> {
+    pub(super) fn may_commit(&self, commit: &CommitOffsets) -> Result<(), GroupOutcome> {
         let consumer_group = self.consumer_group(&commit.group);
         let Some(committer) = &commit.committer else {
             return match self.member_count(&commit.group) {

@@ -86,6 +86,7 @@ impl GroupTable {
             }
         }
         self.bytes -= freed;
+        self.pending.delete(|group, key| *group == delete.group && delete.partitions.contains(key));
         self.drop_if_empty(&delete.group);
         GroupOutcome::OffsetsDeleted { offsets }
     }

@@ -10,6 +10,7 @@
 //!
 //! - here: the table, its queries, and the deletion of groups;
 //! - `commit`: group offsets; `deletion`: deleting some of them; `expiry`: unused groups;
+//! - `pending`: offsets in a transaction;
 //! - `membership`: joins, heartbeats, leaves, expiry of members, topic updates;
 //! - `heartbeat`: the heartbeat command; `consumer_group`: one group's members and partitions;
 //! - [`kafka`]: KIP-848 consumers, which follow the same rules;
@@ -28,6 +29,7 @@ mod heartbeat;
 pub mod kafka;
 mod membership;
 mod outcome;
+mod pending;
 pub mod sessions;
 mod snapshot;
 
@@ -53,12 +55,15 @@ pub use self::heartbeat::{Heartbeat, InvalidHeartbeatError, TopicFact, TopicUpda
 use self::membership::topic_bytes;
 pub use self::membership::{HeartbeatChange, HeartbeatResult};
 pub use self::outcome::GroupOutcome;
+use self::pending::PendingOffsets;
+pub use self::pending::{PendingCommit, StageOffsets};
 use crate::features::FeatureLevel;
 use crate::ids::{Generation, GroupId, GroupName, TopicName};
 use crate::limits::{GROUP_TABLE_BYTES_MAX, MEMBERSHIP_BYTES_MAX};
 use crate::partition::Membership;
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
+use crate::transactions::{Action, Command, Outcome, Refusal, TransactionTable};
 
 /// The hash seed of [`coordinator_of`]. Must never change, or groups would look for their offsets
 /// on the wrong coordinator.
@@ -70,8 +75,12 @@ const COORDINATOR_SEED: u64 = 0x7175_6970_7567_7270;
 /// If there is no coordinator.
 #[must_use]
 pub fn coordinator_of(group: &GroupName, coordinator_count: u32) -> GroupId {
+    coordinator_of_bytes(group.as_str().as_bytes(), coordinator_count)
+}
+
+pub(crate) fn coordinator_of_bytes(name: &[u8], coordinator_count: u32) -> GroupId {
     assert!(coordinator_count > 0, "a cluster without coordinators");
-    let hash = xxh3_64_with_seed(group.as_str().as_bytes(), COORDINATOR_SEED);
+    let hash = xxh3_64_with_seed(name, COORDINATOR_SEED);
     let index = u32::try_from(hash % u64::from(coordinator_count)).expect("below a u32");
     GroupId(GroupId::COORDINATOR_FIRST.0 + index)
 }
@@ -96,6 +105,8 @@ pub struct GroupTable {
     tracks_usage: bool,
     /// The accounted size of the table, derived from `groups` and `topics`.
     bytes: usize,
+    transactions: TransactionTable,
+    pending: PendingOffsets,
 }
 
 /// One group. Invariant: it has offsets or members.
@@ -140,7 +151,18 @@ impl GroupTable {
                 self.topics_changed(topic_update, true)
             }
             GroupCommand::Classic(classic) => self.apply_classic(classic),
+            GroupCommand::Stage(stage) => {
+                self.stage(stage).err().unwrap_or(GroupOutcome::Committed)
+            }
+            GroupCommand::Transactions { commands, time } => GroupOutcome::Transactions(
+                commands.iter().map(|command| self.apply_transaction(command, *time)).collect(),
+            ),
         }
+    }
+
+    #[must_use]
+    pub fn transactions(&self) -> &TransactionTable {
+        &self.transactions
     }
 
     /// Applies an entry without content.
@@ -273,6 +295,29 @@ impl GroupTable {
         self.metadata_index
     }
 
+    fn apply_transaction(
+        &mut self,
+        command: &Command,
+        time: EntryTime,
+    ) -> Result<Outcome, Refusal> {
+        match command {
+            Command::Kafka { id, action, spare } => {
+                self.transactions.apply_kafka(id, action, *spare, time)
+            }
+            Command::Named(transaction, Action::Resolve { participants, commit }) => {
+                self.transactions.resolve(transaction, participants, commit.as_ref(), time)
+            }
+            Command::Named(transaction, Action::Delivered(participant)) => {
+                self.transactions.delivered(transaction, *participant);
+                Ok(Outcome::Done)
+            }
+            Command::Named(transaction, Action::Marker(decision)) => {
+                self.apply_marker(transaction, *decision);
+                Ok(Outcome::Done)
+            }
+        }
+    }
+
     fn delete(&mut self, group: &GroupName) -> GroupOutcome {
         let Some(found) = self.groups.get(group) else { return GroupOutcome::UnknownGroup };
         if found.member_count() > 0 {
@@ -282,11 +327,13 @@ impl GroupTable {
             found.offsets.iter().map(|(key, offset)| offset_bytes(key, offset)).sum();
         self.bytes -= freed + group.as_str().len();
         self.groups.remove(group);
+        self.pending.delete(|name, _| name == group);
         GroupOutcome::Deleted
     }
 
     fn forget_topic(&mut self, topic: &TopicName) -> GroupOutcome {
         self.withdraw_topic(topic);
+        self.pending.delete(|_, key| key.0 == *topic);
         let mut offsets = 0;
         let mut freed = 0;
         for group in self.groups.values_mut() {

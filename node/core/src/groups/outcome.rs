@@ -2,6 +2,7 @@
 
 use super::classic::ClassicOutcome;
 use crate::ids::{Generation, TopicName};
+use crate::transactions::{Outcome, Refusal};
 
 /// The result of applying a [`GroupCommand`](super::GroupCommand).
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -72,6 +73,12 @@ pub enum GroupOutcome {
         partition: u32,
     },
     Classic(ClassicOutcome),
+    /// One result for each command of transactions.
+    Transactions(Vec<Result<Outcome, Refusal>>),
+    /// The commit was rejected: its transaction's marker came first.
+    TransactionEnded,
+    /// The commit must wait until other transactions with group offsets have ended.
+    OffsetsPending,
     /// The group has reached its limit of members.
     GroupFull {
         limit: usize,

@@ -14,7 +14,7 @@ use super::consumer_group::{
 };
 use super::heartbeat::TopicFact;
 use super::kafka::KafkaMember;
-use super::{Group, GroupOffset, GroupTable, GroupType, KafkaFields};
+use super::{Group, GroupOffset, GroupTable, GroupType, KafkaFields, PendingOffsets};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{Generation, GroupName, MemberId, TopicName};
@@ -24,6 +24,7 @@ use crate::limits::{
 use crate::partition::Membership;
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
+use crate::transactions::TransactionTable;
 
 /// Offsets only.
 const OFFSETS_VERSION: u8 = 1;
@@ -32,7 +33,9 @@ const MEMBERS_VERSION: u8 = 2;
 /// Adds classic groups and KIP-848 consumers.
 const KAFKA_VERSION: u8 = 3;
 /// Adds leader epochs, negative offsets, assignors, and the usage of groups.
-const VERSION: u8 = 4;
+pub(super) const USAGE_VERSION: u8 = 4;
+/// Adds transactions and pending offsets.
+const TRANSACTIONS_VERSION: u8 = 5;
 
 /// A member's flags: it has left temporarily; the state of a KIP-848 consumer follows; that
 /// consumer requests the range assignor.
@@ -72,24 +75,28 @@ impl GroupTable {
             if version >= KAFKA_VERSION {
                 writer.option(group.classic.as_ref(), |writer, classic| classic.write(writer));
             }
-            if version >= VERSION {
+            if version >= USAGE_VERSION {
                 group.last_type.write(&mut writer);
                 writer.option(group.empty_since, |writer, since| writer.u64(since.0));
             }
+        }
+        if version >= TRANSACTIONS_VERSION {
+            self.transactions.write(&mut writer);
+            self.pending.write(&mut writer);
         }
         writer.finish_with_checksum()
     }
 
     /// Reads what [`GroupTable::encode_snapshot`] wrote.
     pub fn decode_snapshot(bytes: Bytes) -> Result<GroupTable, DecodeError> {
-        let known = |version: &u8| (OFFSETS_VERSION..=VERSION).contains(version);
-        let version = bytes.first().copied().filter(known).unwrap_or(VERSION);
+        let known = |version: &u8| (OFFSETS_VERSION..=TRANSACTIONS_VERSION).contains(version);
+        let version = bytes.first().copied().filter(known).unwrap_or(TRANSACTIONS_VERSION);
         let mut reader = Reader::with_checksum("group snapshot", version, bytes)?;
         let mut table = GroupTable {
             applied: RaftPosition::read_option(&mut reader)?,
             membership: Membership::read_option(&mut reader)?,
             time_last: EntryTime(reader.u64()?),
-            tracks_usage: version >= VERSION,
+            tracks_usage: version >= USAGE_VERSION,
             ..GroupTable::default()
         };
         if version >= MEMBERS_VERSION {
@@ -122,12 +129,16 @@ impl GroupTable {
                 return Err(reader.invalid("a classic group ahead of its table, or another too"));
             }
             let mut group = Group { offsets, consumer_group, classic, ..Group::default() };
-            if version >= VERSION {
+            if version >= USAGE_VERSION {
                 read_usage(&mut reader, &mut group)?;
             }
             if group.is_empty() || table.groups.insert(name, group).is_some() {
                 return Err(reader.invalid("a group with nothing in it, or two of one name"));
             }
+        }
+        if version >= TRANSACTIONS_VERSION {
+            table.transactions = TransactionTable::read(&mut reader)?;
+            table.pending = PendingOffsets::read(&mut reader)?;
         }
         if table.version() != version {
             return Err(reader.invalid("a table that an older version could tell"));
@@ -142,8 +153,12 @@ impl GroupTable {
         let had_members = self.generation_last != Generation::default()
             || self.metadata_index != 0
             || !self.topics.is_empty();
-        if self.tracks_usage {
-            VERSION
+        if self.transactions != TransactionTable::default()
+            || self.pending != PendingOffsets::default()
+        {
+            TRANSACTIONS_VERSION
+        } else if self.tracks_usage {
+            USAGE_VERSION
         } else if self.classic_last != ClassicGeneration::default() || self.has_kafka_members() {
             KAFKA_VERSION
         } else if had_members {
@@ -157,7 +172,8 @@ impl GroupTable {
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self.version() {
-            VERSION => FeatureLevel::KAFKA_OFFSETS,
+            TRANSACTIONS_VERSION => FeatureLevel::TRANSACTIONS,
+            USAGE_VERSION => FeatureLevel::KAFKA_OFFSETS,
             KAFKA_VERSION => FeatureLevel::KAFKA,
             _ => FeatureLevel::FIRST,
         }
@@ -279,7 +295,7 @@ fn read_member(reader: &mut Reader, version: u8) -> Result<GroupMember, DecodeEr
         member.kafka = Some(KafkaMember::read(reader, assignor)?);
     }
     let known = match version {
-        VERSION.. if member.kafka.is_some() => AWAY | KAFKA | RANGE,
+        USAGE_VERSION.. if member.kafka.is_some() => AWAY | KAFKA | RANGE,
         KAFKA_VERSION.. => AWAY | KAFKA,
         _ => AWAY,
     };
@@ -304,7 +320,7 @@ fn read_assignment(reader: &mut Reader, version: u8) -> Result<PartitionAssignme
     Ok(PartitionAssignment { target, owner })
 }
 
-fn write_offsets(
+pub(super) fn write_offsets(
     offsets: &BTreeMap<(TopicName, u32), GroupOffset>,
     writer: &mut Writer,
     version: u8,
@@ -316,13 +332,13 @@ fn write_offsets(
         writer.u64(offset.offset);
         writer.option(offset.metadata.as_deref(), Writer::text);
         writer.u64(offset.committed_at.0);
-        if version >= VERSION {
+        if version >= USAGE_VERSION {
             offset.kafka.write(writer);
         }
     }
 }
 
-fn read_offsets(
+pub(super) fn read_offsets(
     reader: &mut Reader,
     version: u8,
 ) -> Result<BTreeMap<(TopicName, u32), GroupOffset>, DecodeError> {
@@ -334,7 +350,7 @@ fn read_offsets(
             metadata: reader.option(|reader| reader.text(OFFSET_METADATA_BYTES_MAX))?,
             committed_at: EntryTime(reader.u64()?),
             kafka: match version {
-                VERSION.. => KafkaFields::read(reader)?,
+                USAGE_VERSION.. => KafkaFields::read(reader)?,
                 _ => KafkaFields::default(),
             },
         };

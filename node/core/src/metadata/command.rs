@@ -183,7 +183,7 @@ impl MetadataCommand {
             MetadataCommand::SetKafkaAddress { .. } => FeatureLevel::KAFKA,
             MetadataCommand::SetMoreAddresses { .. } => FeatureLevel::LISTENERS,
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
-            MetadataCommand::ChangeAccess(_) => FeatureLevel::ACCESS,
+            MetadataCommand::ChangeAccess(changes) => changes.known_since(),
             MetadataCommand::ConfigureTopic(configure)
                 if configure.config.keys_indexed && !configure.expected.keys_indexed =>
             {

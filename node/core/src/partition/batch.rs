@@ -6,8 +6,8 @@ use super::batch_facts::{BatchFacts, batch_facts};
 use super::ids::{IdRow, IdWindow, Repeats};
 use super::producers::Verdict;
 use super::{
-    AppendBatch, BackPointer, BatchKeys, BatchOutcome, IdGenerations, KeyHash, KeyTable, Loaded,
-    PartitionState, to_u32,
+    Aborted, AppendBatch, BackPointer, BatchKeys, BatchOutcome, IdGenerations, IntentChange,
+    KeyHash, KeyTable, Loaded, PartitionState, to_u32,
 };
 use crate::ids::ProducerId;
 use crate::time::EntryTime;
@@ -23,6 +23,20 @@ pub(super) struct EntryChanges {
     pub(super) keys_replaced: KeyTable,
     pub(super) back_pointer: BackPointer,
     pub(super) id_rows: Vec<IdRow>,
+    pub(super) intents: Vec<IntentChange>,
+    pub(super) aborted: Vec<Aborted>,
+}
+
+impl EntryChanges {
+    /// Keeps the head that a key had before this entry, if a checkpoint needs it.
+    pub(super) fn save_replaced(&mut self, key: KeyHash, checkpoint_keys_end: u64) {
+        if let Some(head) = self.loaded.keys.get(key)
+            && head.offset_last < checkpoint_keys_end
+            && self.keys.get(key).is_none()
+        {
+            self.keys_replaced.extend([(key, head)]);
+        }
+    }
 }
 
 impl PartitionState {
@@ -32,9 +46,18 @@ impl PartitionState {
         time: EntryTime,
         changes: &mut EntryChanges,
     ) -> BatchOutcome {
+        if let Some(step) = &batch.step {
+            return self.apply_step(step, batch, changes);
+        }
         let Some(facts) = batch_facts(&batch.bytes, batch.any_sequence) else {
             return BatchOutcome::Malformed;
         };
+        let open = &self.transactions.open;
+        if open.blocker_of(batch).is_some()
+            || facts.identity.is_some_and(|identity| open.of(identity.producer).is_some())
+        {
+            return BatchOutcome::Locked;
+        }
         #[cfg(quipu_zoo)]
         let facts = self.overlooking_recent_retries(facts);
         let Some(repeats) = self.repeats_of(batch, facts, time, &changes.loaded) else {
@@ -44,14 +67,7 @@ impl PartitionState {
             return outcome;
         }
         let base_offset = self.next_offset;
-        if let Some(identity) = facts.identity {
-            // With deduplication, records may be skipped, so sequences and offsets don't advance
-            // together. A retry then gets its offsets from the ids, and the producer table only
-            // counts records.
-            let counted = batch.ids.as_ref().map(|_| self.producers.end_of(identity.producer));
-            self.producers.record(identity, counted.unwrap_or(base_offset), time);
-            changes.producers.insert(identity.producer);
-        }
+        self.record_sequence(batch, facts, changes);
         if !repeats.are_all() {
             if let Some(keys) = batch.keys.as_ref().filter(|_| !self.is_key_index_behind()) {
                 self.count_keys(base_offset, repeats.new_of(&keys.records), changes);
@@ -64,20 +80,41 @@ impl PartitionState {
                 }
                 changes.id_rows.push(row);
             }
-            self.next_offset += u64::from(facts.record_count - to_u32(repeats.indexes.len()));
-            self.chain_hash = self.chain_hash.after(base_offset, &batch.bytes);
-            self.timestamp_max = self.timestamp_max.max(facts.timestamp_max);
+            self.take_offsets(batch, facts, &repeats);
         }
-        if repeats.indexes.is_empty() {
-            BatchOutcome::Appended { base_offset }
-        } else {
-            BatchOutcome::Repeated(repeats)
+        BatchOutcome::accepted(base_offset, repeats)
+    }
+
+    pub(super) fn record_sequence(
+        &mut self,
+        batch: &AppendBatch,
+        facts: BatchFacts,
+        changes: &mut EntryChanges,
+    ) {
+        if let Some(identity) = facts.identity {
+            // With deduplication, records may be skipped, so sequences and offsets don't advance
+            // together. A retry then gets its offsets from the ids, and the producer table only
+            // counts records.
+            let counted = batch.ids.as_ref().map(|_| self.producers.end_of(identity.producer));
+            self.producers.record(identity, counted.unwrap_or(self.next_offset), self.time_last);
+            changes.producers.insert(identity.producer);
         }
+    }
+
+    pub(super) fn take_offsets(
+        &mut self,
+        batch: &AppendBatch,
+        facts: BatchFacts,
+        repeats: &Repeats,
+    ) {
+        self.chain_hash = self.chain_hash.after(self.next_offset, &batch.bytes);
+        self.next_offset += u64::from(facts.record_count - to_u32(repeats.indexes.len()));
+        self.timestamp_max = self.timestamp_max.max(facts.timestamp_max);
     }
 
     /// Finds the records with duplicate event ids. `None` if the ids don't match the batch, or are
     /// missing in a partition that needs them.
-    fn repeats_of(
+    pub(super) fn repeats_of(
         &mut self,
         batch: &AppendBatch,
         facts: BatchFacts,
@@ -106,12 +143,12 @@ impl PartitionState {
     }
 
     /// Whether earlier records are not counted yet, so that no key's version is known.
-    fn is_key_index_behind(&self) -> bool {
+    pub(super) fn is_key_index_behind(&self) -> bool {
         self.disk.is_some_and(|disk| disk.keys_end < self.next_offset)
     }
 
     /// The outcome of a batch that must not be appended; `None` if the batch is accepted.
-    fn rejection(
+    pub(super) fn rejection(
         &self,
         batch: &AppendBatch,
         facts: BatchFacts,
@@ -169,15 +206,15 @@ impl PartitionState {
         keys: impl Iterator<Item = &'a Option<KeyHash>>,
         changes: &mut EntryChanges,
     ) {
-        let table = if self.disk.is_some() { &mut changes.loaded.keys } else { &mut self.keys };
         for (offset, key) in (base_offset..).zip(keys) {
             if let Some(disk) = &mut self.disk {
-                let before = key.and_then(|key| table.get(key));
                 disk.keys_end = offset + 1;
-                disk.key_count += u64::from(key.is_some() && before.is_none());
-                let replaced = before.filter(|head| head.offset_last < disk.checkpoint_keys_end);
-                changes.keys_replaced.extend(key.zip(replaced));
+                if let Some(key) = *key {
+                    disk.key_count += u64::from(changes.loaded.keys.get(key).is_none());
+                    changes.save_replaced(key, disk.checkpoint_keys_end);
+                }
             }
+            let table = if self.disk.is_some() { &mut changes.loaded.keys } else { &mut self.keys };
             changes.back_pointer.push(key.map(|key| table.count(key, offset)));
             changes.keys.extend(key.and_then(|key| Some((key, table.get(key)?))));
         }

@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::TransactionStep;
 use super::ids::BatchIds;
 use super::keys::{BatchKeys, ExpectedVersion, KeyHash, RecordCondition};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -24,6 +25,8 @@ const VERSION: u8 = 1;
 const VERSION_FLAGS: u8 = 2;
 /// An append in which a batch has [`FLAG_ON_DISK`].
 const VERSION_ON_DISK: u8 = 3;
+/// An append in which a batch has [`FLAG_TRANSACTION`]. Its keys and ids are on disk.
+const VERSION_TRANSACTION: u8 = 4;
 const KIND_APPEND: u8 = 1;
 const KIND_ADVANCE_START: u8 = 2;
 /// An append to a topic that indexes its keys.
@@ -38,6 +41,7 @@ const FLAG_CONDITIONAL: u8 = 1;
 const FLAG_ANY_SEQUENCE: u8 = 2;
 const FLAG_VALIDATED: u8 = 4;
 const FLAG_ON_DISK: u8 = 8;
+const FLAG_TRANSACTION: u8 = 16;
 
 /// Version, kind, time and count of batches.
 const APPEND_HEADER_BYTES: usize = 1 + 1 + 8 + 4;
@@ -89,6 +93,8 @@ pub struct AppendBatch {
     /// From this entry on, the partition keeps its keys and ids on disk. Known since
     /// [`KEYS_ON_DISK`](crate::features::FeatureLevel::KEYS_ON_DISK).
     pub on_disk: bool,
+    /// Known since [`TRANSACTIONS`](crate::features::FeatureLevel::TRANSACTIONS).
+    pub step: Option<Box<TransactionStep>>,
 }
 
 /// Moves the log start to a checkpoint.
@@ -144,7 +150,7 @@ impl LogCommand {
     /// [needs a newer build](DecodeError::needs_newer_build), the replica must stop, not skip.
     pub fn decode(payload: Bytes) -> Result<LogCommand, DecodeError> {
         let version = match payload.first() {
-            Some(&later @ (VERSION_FLAGS | VERSION_ON_DISK)) => later,
+            Some(&later @ VERSION_FLAGS..=VERSION_TRANSACTION) => later,
             _ => VERSION,
         };
         let mut reader = Reader::new("log command", payload);
@@ -195,7 +201,12 @@ impl LogCommand {
     /// applies this payload.
     #[must_use]
     pub fn needs_disk_tables(payload: &[u8]) -> bool {
-        matches!(payload, [VERSION_ON_DISK, ..] | [VERSION, KIND_INDEX_KEYS, ..])
+        matches!(
+            payload,
+            [VERSION_ON_DISK, ..]
+                | [VERSION_TRANSACTION, KIND_APPEND_KEYED..=KIND_APPEND_UNIQUE_KEYED, ..]
+                | [VERSION, KIND_INDEX_KEYS, ..]
+        )
     }
 }
 
@@ -233,6 +244,9 @@ impl Append {
         for batch in &self.batches {
             writer.raw(&batch.bytes);
         }
+        for step in self.batches.iter().filter_map(|batch| batch.step.as_ref()) {
+            step.write(&mut writer);
+        }
         if keyed {
             self.write_keys(&mut writer);
         }
@@ -257,7 +271,9 @@ impl Append {
     }
 
     fn version(&self) -> u8 {
-        if self.batches.iter().any(|batch| batch.on_disk) {
+        if self.batches.iter().any(|batch| batch.step.is_some()) {
+            VERSION_TRANSACTION
+        } else if self.batches.iter().any(|batch| batch.on_disk) {
             VERSION_ON_DISK
         } else if self.batches.iter().any(|batch| batch.flags() > FLAG_CONDITIONAL) {
             VERSION_FLAGS
@@ -289,7 +305,7 @@ impl Append {
         let mut rows = Vec::with_capacity(count);
         for _ in 0..count {
             let flags = reader.u8()?;
-            if flags > FLAG_CONDITIONAL | FLAG_ANY_SEQUENCE | FLAG_VALIDATED | FLAG_ON_DISK {
+            if flags >= FLAG_TRANSACTION << 1 {
                 return Err(reader.invalid("a batch has unknown flags"));
             }
             let conditional = flags & FLAG_CONDITIONAL != 0;
@@ -301,7 +317,7 @@ impl Append {
             rows.push((conditional.then_some(end_offset), flags, length));
         }
         let mut batches = Vec::with_capacity(count);
-        for (expect_end_offset, flags, length) in rows {
+        for &(expect_end_offset, flags, length) in &rows {
             batches.push(AppendBatch {
                 expect_end_offset,
                 any_sequence: flags & FLAG_ANY_SEQUENCE != 0,
@@ -309,6 +325,11 @@ impl Append {
                 on_disk: flags & FLAG_ON_DISK != 0,
                 ..AppendBatch::plain(reader.raw(length)?)
             });
+        }
+        for (batch, (_, flags, _)) in batches.iter_mut().zip(rows) {
+            if flags & FLAG_TRANSACTION != 0 {
+                batch.step = Some(Box::new(TransactionStep::read(reader)?));
+            }
         }
         Ok(Append { time, batches })
     }
@@ -365,7 +386,20 @@ impl AppendBatch {
             any_sequence: false,
             validated: false,
             on_disk: false,
+            step: None,
         }
+    }
+
+    /// The keys that the batch writes or expects.
+    pub fn named_keys(&self) -> impl Iterator<Item = KeyHash> {
+        self.keys.iter().flat_map(|keys| {
+            let expected = keys.expected.iter().map(|expected| expected.key);
+            keys.records.iter().flatten().copied().chain(expected)
+        })
+    }
+
+    pub fn named_ids(&self) -> impl Iterator<Item = KeyHash> {
+        self.ids.iter().flat_map(|ids| ids.records.iter().copied())
     }
 
     /// The batch's size in an entry, without the fixed-size table row.
@@ -385,6 +419,7 @@ impl AppendBatch {
             | (u8::from(self.any_sequence) * FLAG_ANY_SEQUENCE)
             | (u8::from(self.validated) * FLAG_VALIDATED)
             | (u8::from(self.on_disk) * FLAG_ON_DISK)
+            | (u8::from(self.step.is_some()) * FLAG_TRANSACTION)
     }
 
     fn hash_bytes(&self) -> usize {
@@ -392,6 +427,7 @@ impl AppendBatch {
         self.keys.as_ref().map_or(0, BatchKeys::encoded_bytes)
             + with_conditions.map_or(0, |keys| 4 + keys.conditions.len() * CONDITION_BYTES)
             + self.ids.as_ref().map_or(0, BatchIds::encoded_bytes)
+            + self.step.as_ref().map_or(0, |step| step.encoded_bytes())
     }
 }
 

@@ -11,6 +11,7 @@
 //! - `batch`, `batch_facts`, `producers`, `chain_hash`, `index_record`: the parts of an append;
 //! - `keys`, `back_pointer`: key versions and links, if the topic indexes its keys;
 //! - `ids`: deduplication, if the topic has unique event ids;
+//! - `transactions`, `intents`: batches and markers of transactions, and their locks;
 //! - `on_disk`, `page`: keys and ids outside memory, and their transfer to a new replica;
 //! - `checkpoint_list`, `retention`: checkpoints, and which prefix may be deleted;
 //! - `persist`: the encoding of the state.
@@ -23,6 +24,7 @@ mod checkpoint_list;
 mod command;
 mod ids;
 mod index_record;
+mod intents;
 mod keys;
 mod on_disk;
 mod outcome;
@@ -30,6 +32,7 @@ mod page;
 mod persist;
 mod producers;
 pub mod retention;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -44,6 +47,7 @@ pub use self::command::{AdvanceStart, Append, AppendBatch, IndexKeys, LogCommand
 use self::ids::IdWindow;
 pub use self::ids::{BatchIds, IdRow, Repeats};
 pub use self::index_record::{IndexRecord, IndexedBatch};
+pub use self::intents::{Intent, IntentChange, OpenTransactions};
 pub use self::keys::{
     BatchKeys, ExpectedVersion, KeyHash, KeyHead, KeyTable, RecordCondition, SKIP_POINT_VERSIONS,
 };
@@ -55,6 +59,8 @@ pub use self::persist::{
     checkpoint_without_keys,
 };
 use self::producers::Producers;
+use self::transactions::Transactions;
+pub use self::transactions::{Aborted, TransactionStep};
 use crate::ids::ProducerId;
 use crate::limits::{MEMBERSHIP_BYTES_MAX, OFFSET_MAX};
 use crate::position::RaftPosition;
@@ -86,6 +92,7 @@ pub struct PartitionState {
     /// Set from the first command of feature level 6 on; `keys` and `ids` are then empty.
     disk: Option<DiskTables>,
     checkpoint_list: CheckpointList,
+    transactions: Transactions,
 }
 
 /// The last applied Raft membership. The bytes are opaque here; the Raft layer interprets them.
@@ -117,6 +124,7 @@ impl PartitionState {
             ids: None,
             disk: None,
             checkpoint_list: CheckpointList::new(limits),
+            transactions: Transactions::default(),
         }
     }
 
@@ -161,7 +169,7 @@ impl PartitionState {
         let payload_bytes = to_u32(append.encoded_bytes());
         self.bytes_total += u64::from(payload_bytes);
         // AFTER the batches, so that an idle producer that appends in this entry is still known.
-        let producers_removed = self.producers.forget_idle(time);
+        let producers_removed = self.producers.forget_idle(time, &self.transactions.open);
         for forgotten in &producers_removed {
             changes.producers.remove(forgotten);
         }
@@ -187,6 +195,8 @@ impl PartitionState {
             keys_changed: changes.keys,
             keys_replaced: changes.keys_replaced,
             pointer_rows: Vec::new(),
+            intents: changes.intents,
+            aborted: changes.aborted,
             checkpoint,
             checkpoints_removed,
             log_start_moved: None,

@@ -6,6 +6,7 @@ use super::back_pointer::PointerRow;
 use super::ids::{IdRow, Repeats};
 use super::index_record::IndexRecord;
 use super::keys::KeyTable;
+use super::{Aborted, IntentChange};
 use crate::ids::{ProducerEpoch, ProducerId};
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
@@ -65,6 +66,22 @@ pub enum BatchOutcome {
     UnknownProducer,
     /// The bytes are not a valid record batch. Requests are validated, so another node is faulty.
     Malformed,
+    /// The batch must wait for an open transaction to end.
+    Locked,
+    /// The batch's transaction has ended. For a marker this is a success.
+    TransactionEnded,
+    /// The partition's open transactions have reached their limit.
+    TooManyLocks,
+}
+
+impl BatchOutcome {
+    pub(super) fn accepted(base_offset: u64, repeats: Repeats) -> BatchOutcome {
+        if repeats.indexes.is_empty() {
+            BatchOutcome::Appended { base_offset }
+        } else {
+            BatchOutcome::Repeated(repeats)
+        }
+    }
 }
 
 /// The changes made by applying one entry. The caller stores them in one atomic write, together
@@ -89,6 +106,9 @@ pub struct Applied {
     pub keys_replaced: KeyTable,
     /// Back pointers of records whose index records have none.
     pub pointer_rows: Vec<PointerRow>,
+    /// Rows of open transactions to be written and deleted, in order.
+    pub intents: Vec<IntentChange>,
+    pub aborted: Vec<Aborted>,
     /// A checkpoint made at this entry. The caller stores it and rewrites the checkpoint list.
     pub checkpoint: Option<Checkpoint>,
     /// The Raft indices of earlier checkpoints to delete. The caller also rewrites the checkpoint

@@ -22,12 +22,12 @@ use super::checkpoint_list::{CheckpointLimits, CheckpointList};
 use super::ids::{ID_ROWS_BYTES_MAX, IdRow, IdWindow};
 use super::keys::{KEY_ROW_BYTES, KeyHash, KeyTable};
 use super::producers::{AcceptedBatch, Producers};
-use super::{CheckpointSummary, DiskTables, Membership, PartitionState};
+use super::{CheckpointSummary, DiskTables, Membership, PartitionState, Transactions};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::ProducerId;
 use crate::limits::{
-    CHECKPOINTS_MAX, KEYS_MAX, MEMBERSHIP_BYTES_MAX, OFFSET_MAX, PRODUCER_BATCHES_REMEMBERED,
-    PRODUCERS_MAX,
+    CHECKPOINTS_MAX, INTENT_BYTES_MAX, KEYS_MAX, MEMBERSHIP_BYTES_MAX, OFFSET_MAX,
+    PRODUCER_BATCHES_REMEMBERED, PRODUCERS_MAX,
 };
 use crate::position::RaftPosition;
 use crate::time::EntryTime;
@@ -40,10 +40,14 @@ const HEAD_TRIMMED_VERSION: u8 = 2;
 const HEAD_UNIQUE_VERSION: u8 = 3;
 /// Adds the [`DiskTables`], and an optional trim offset.
 const HEAD_ON_DISK_VERSION: u8 = 4;
+/// The counters of transactions, followed by a head of an earlier version.
+const HEAD_TRANSACTIONS_VERSION: u8 = 5;
 const CHECKPOINT_LIST_VERSION: u8 = 1;
 const CHECKPOINT_VERSION: u8 = 1;
 /// Wraps a version 1 checkpoint together with the key table.
 const CHECKPOINT_KEYED_VERSION: u8 = 2;
+/// Version 1, followed by the intents of open transactions. Keys and ids are on disk by then.
+const CHECKPOINT_INTENTS_VERSION: u8 = 4;
 
 const CHECKPOINT_BYTES: usize = 8 + 16 + 8 + 8 + 8;
 const HEAD_BYTES_MAX: usize = 256 + MEMBERSHIP_BYTES_MAX;
@@ -126,8 +130,7 @@ impl PartitionState {
     /// The whole state in one buffer.
     #[must_use]
     pub fn checkpoint(&self) -> Bytes {
-        let bytes =
-            encode_checkpoint(&self.encode_head(), &self.encode_checkpoint_list(), &self.producers);
+        let bytes = self.encode_checkpoint(&self.encode_head(), &self.encode_checkpoint_list());
         let ids = Vec::from_iter(self.id_rows().map(IdRow::encode));
         checkpoint_with_ids(checkpoint_with_keys(bytes, &self.keys), &ids)
     }
@@ -146,7 +149,9 @@ impl PartitionState {
     }
 
     fn from_first_version(bytes: Bytes) -> Result<PartitionState, DecodeError> {
-        let mut reader = Reader::with_checksum("checkpoint", CHECKPOINT_VERSION, bytes)?;
+        let has_intents = bytes.first() == Some(&CHECKPOINT_INTENTS_VERSION);
+        let version = if has_intents { CHECKPOINT_INTENTS_VERSION } else { CHECKPOINT_VERSION };
+        let mut reader = Reader::with_checksum("checkpoint", version, bytes)?;
         let head = reader.bytes(HEAD_BYTES_MAX)?;
         let checkpoint_list = reader.bytes(CHECKPOINT_LIST_BYTES_MAX)?;
         let count = reader.count(PRODUCERS_MAX, 4)?;
@@ -154,8 +159,13 @@ impl PartitionState {
         for _ in 0..count {
             producers.push(reader.bytes(PRODUCER_BYTES_MAX)?);
         }
-        reader.finish()?;
-        PartitionState::restore(head, checkpoint_list, producers)
+        let mut state = PartitionState::restore(head, checkpoint_list, producers)?;
+        if has_intents {
+            state.restore_intents(
+                reader.list(INTENT_BYTES_MAX, 4, |reader| reader.bytes(INTENT_BYTES_MAX))?,
+            )?;
+        }
+        reader.finish().map(|()| state)
     }
 
     /// Encodes the current state as a replica that starts from it sees it: the log starts here, and
@@ -163,19 +173,38 @@ impl PartitionState {
     /// themselves started from different checkpoints.
     pub(super) fn encode_as_starting_at(&self, checkpoint: CheckpointSummary) -> Bytes {
         let head = self.encode_head_starting_at(checkpoint.next_offset);
-        if zoo::is(Bug::CheckpointWithoutProducers) {
-            return encode_checkpoint(
-                &head,
-                &encode_checkpoints(&[checkpoint]),
-                &Producers::default(),
-            );
+        self.encode_checkpoint(&head, &encode_checkpoints(&[checkpoint]))
+    }
+
+    fn encode_checkpoint(&self, head: &[u8], checkpoint_list: &[u8]) -> Bytes {
+        let producers = Vec::from_iter(
+            self.producers.iter().filter(|_| !zoo::is(Bug::CheckpointWithoutProducers)),
+        );
+        let intents = self.transactions.open.intents();
+        let intents = Vec::from_iter(intents.filter(|_| !zoo::is(Bug::CheckpointWithoutOpen)));
+        let mut writer =
+            Writer::with_capacity(head.len() + checkpoint_list.len() + producers.len() * 128 + 32);
+        writer.u8(if intents.is_empty() { CHECKPOINT_VERSION } else { CHECKPOINT_INTENTS_VERSION });
+        writer.bytes(head);
+        writer.bytes(checkpoint_list);
+        writer.list(&producers, PRODUCERS_MAX, |writer, (id, producer)| {
+            writer.bytes(&encode_producer(*id, producer));
+        });
+        if !intents.is_empty() {
+            writer
+                .list(&intents, INTENT_BYTES_MAX, |writer, intent| writer.bytes(&intent.encode()));
         }
-        encode_checkpoint(&head, &encode_checkpoints(&[checkpoint]), &self.producers)
+        writer.finish_with_checksum()
     }
 
     fn encode_head_starting_at(&self, log_start: u64) -> Bytes {
         let membership_bytes = self.membership.as_ref().map_or(0, |members| members.bytes.len());
         let mut writer = Writer::with_capacity(128 + membership_bytes);
+        if self.has_had_transactions() {
+            writer.u8(HEAD_TRANSACTIONS_VERSION);
+            writer.u64(self.transactions.intent_count);
+            writer.u64(self.transactions.aborted_end);
+        }
         // A checkpoint is past every record that was trimmed before it was made.
         let is_trimmed = self.trimmed > log_start;
         writer.u8(match self.ids {
@@ -305,7 +334,14 @@ fn split_checkpoint(bytes: Bytes) -> Result<(Bytes, Option<Bytes>), DecodeError>
     Ok((checkpoint, Some(keys)))
 }
 
-fn decode_head(head: Bytes) -> Result<PartitionState, DecodeError> {
+fn decode_head(mut head: Bytes) -> Result<PartitionState, DecodeError> {
+    let mut transactions = Transactions::default();
+    if head.first() == Some(&HEAD_TRANSACTIONS_VERSION) {
+        let mut reader = Reader::new("partition head", head.slice(1..));
+        transactions.intent_count = reader.u64()?;
+        transactions.aborted_end = reader.u64()?;
+        head = reader.raw(reader.remaining())?;
+    }
     let version = match head.first() {
         Some(&later @ HEAD_TRIMMED_VERSION..=HEAD_ON_DISK_VERSION) => later,
         _ => HEAD_VERSION,
@@ -329,6 +365,7 @@ fn decode_head(head: Bytes) -> Result<PartitionState, DecodeError> {
         ids: None,
         disk: None,
         checkpoint_list: CheckpointList::new(limits),
+        transactions,
     };
     if version == HEAD_UNIQUE_VERSION {
         state.ids = Some(IdWindow::starting_at(reader.u64()?));
@@ -376,19 +413,6 @@ fn decode_checkpoints(row: Bytes) -> Result<Vec<CheckpointSummary>, DecodeError>
     }
     reader.finish()?;
     Ok(checkpoints)
-}
-
-fn encode_checkpoint(head: &[u8], checkpoint_list: &[u8], producers: &Producers) -> Bytes {
-    let mut writer =
-        Writer::with_capacity(head.len() + checkpoint_list.len() + producers.len() * 128 + 32);
-    writer.u8(CHECKPOINT_VERSION);
-    writer.bytes(head);
-    writer.bytes(checkpoint_list);
-    writer.count(producers.len());
-    for (id, producer) in producers.iter() {
-        writer.bytes(&encode_producer(id, producer));
-    }
-    writer.finish_with_checksum()
 }
 
 fn invalid(reason: &'static str) -> DecodeError {
@@ -460,6 +484,7 @@ mod tests {
                 });
             }
             let producer = Producer {
+                transaction_next: 0,
                 epoch: ProducerEpoch(3),
                 last_use: EntryTime(9),
                 epoch_records: 77,
@@ -513,7 +538,13 @@ mod tests {
         let decodes = |sequence_first, base_offset, epoch_records| {
             let batches = [AcceptedBatch { sequence_first, record_count: 2, base_offset }].into();
             let last_use = EntryTime(9);
-            let producer = Producer { epoch: ProducerEpoch(3), last_use, epoch_records, batches };
+            let producer = Producer {
+                transaction_next: 0,
+                epoch: ProducerEpoch(3),
+                last_use,
+                epoch_records,
+                batches,
+            };
             decode_producer(encode_producer(ProducerId(5), &producer)).is_ok()
         };
         assert!(decodes(SEQUENCE_MAX, OFFSET_MAX, 2));

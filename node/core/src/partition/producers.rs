@@ -15,11 +15,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quipu_batch::{SEQUENCE_MAX, sequence_add};
 
+use super::OpenTransactions;
 use crate::ids::{ProducerEpoch, ProducerId};
 use crate::limits::{
     PRODUCER_BATCHES_REMEMBERED, PRODUCER_IDLE_MS, PRODUCERS_FORGOTTEN_PER_ENTRY, PRODUCERS_MAX,
 };
 use crate::time::EntryTime;
+use crate::transactions::{Session, Transaction};
 use crate::zoo::{self, Bug};
 
 /// The producer fields of a batch header. Sequences count records, not batches.
@@ -67,9 +69,11 @@ pub(super) struct Producer {
     pub(super) last_use: EntryTime,
     /// The number of records accepted in this epoch, including those in `batches`.
     pub(super) epoch_records: u64,
-    /// Oldest first, 1 to [`PRODUCER_BATCHES_REMEMBERED`]; adjacent batches have adjacent
+    /// Oldest first, up to [`PRODUCER_BATCHES_REMEMBERED`]; adjacent batches have adjacent
     /// sequences, and offsets grow.
     pub(super) batches: VecDeque<AcceptedBatch>,
+    /// The epoch's transactions before this number have ended.
+    pub(super) transaction_next: u64,
 }
 
 /// One remembered batch.
@@ -95,7 +99,15 @@ impl Producers {
             Some(producer) if batch.epoch < producer.epoch => {
                 Verdict::Fenced { epoch_current: producer.epoch }
             }
-            Some(producer) if batch.epoch > producer.epoch => {
+            // A marker may have brought back a producer whose sequence was forgotten.
+            Some(producer)
+                if producer.batches.is_empty()
+                    && batch.epoch == producer.epoch
+                    && batch.any_sequence =>
+            {
+                Verdict::New
+            }
+            Some(producer) if batch.epoch > producer.epoch || producer.batches.is_empty() => {
                 if batch.sequence_first == 0 {
                     Verdict::New
                 } else {
@@ -110,17 +122,7 @@ impl Producers {
     pub(super) fn record(&mut self, batch: BatchIdentity, base_offset: u64, now: EntryTime) {
         assert_eq!(self.check(batch), Verdict::New);
 
-        let producer = self.by_id.entry(batch.producer).or_insert_with(|| Producer {
-            epoch: batch.epoch,
-            last_use: now,
-            epoch_records: 0,
-            batches: VecDeque::new(),
-        });
-        if producer.epoch < batch.epoch {
-            producer.epoch = batch.epoch;
-            producer.epoch_records = 0;
-            producer.batches.clear();
-        }
+        let producer = self.touch(Session { producer: batch.producer, epoch: batch.epoch }, now);
         if producer.batches.len() == PRODUCER_BATCHES_REMEMBERED {
             producer.batches.pop_front();
         }
@@ -130,25 +132,55 @@ impl Producers {
             base_offset,
         });
         producer.epoch_records += u64::from(batch.record_count);
+    }
 
-        self.by_last_use.remove(&(producer.last_use, batch.producer));
+    /// Notes that the session's transactions before `number` have ended.
+    pub(super) fn advance(&mut self, session: Session, number: u64, now: EntryTime) {
+        self.touch(session, now).transaction_next = number;
+    }
+
+    pub(super) fn has_ended(&self, transaction: &Transaction) -> bool {
+        let producer = self.get(transaction.session.producer);
+        producer.is_some_and(|it| transaction.rank() < (it.epoch, it.transaction_next))
+    }
+
+    /// A producer's row, which begins anew with each epoch.
+    fn touch(&mut self, Session { producer: id, epoch }: Session, now: EntryTime) -> &mut Producer {
+        let new = || Producer {
+            epoch,
+            last_use: now,
+            epoch_records: 0,
+            batches: VecDeque::new(),
+            transaction_next: 0,
+        };
+        let producer = self.by_id.entry(id).or_insert_with(new);
+        self.by_last_use.remove(&(producer.last_use, id));
+        self.by_last_use.insert((now, id));
+        if producer.epoch < epoch {
+            *producer = new();
+        }
         producer.last_use = now;
-        self.by_last_use.insert((now, batch.producer));
-        assert_eq!(self.by_id.len(), self.by_last_use.len());
+        producer
     }
 
     /// Evicts producers that have been idle too long or exceed the limit, the longest idle first.
-    /// Uses the index instead of a scan.
-    pub(super) fn forget_idle(&mut self, now: EntryTime) -> Vec<ProducerId> {
+    /// Keeps those with an open transaction.
+    pub(super) fn forget_idle(
+        &mut self,
+        now: EntryTime,
+        open: &OpenTransactions,
+    ) -> Vec<ProducerId> {
         let mut forgotten = Vec::new();
-        while let Some(&(last_use, id)) = self.by_last_use.first() {
+        while let Some(&(last_use, id)) =
+            self.by_last_use.iter().find(|(_, id)| open.of(*id).is_none())
+        {
             let idle_ms = now.ms().saturating_sub(last_use.ms());
             let idle_too_long =
                 idle_ms >= PRODUCER_IDLE_MS && forgotten.len() < PRODUCERS_FORGOTTEN_PER_ENTRY;
             if !idle_too_long && self.by_id.len() <= PRODUCERS_MAX {
                 break;
             }
-            self.by_last_use.pop_first();
+            self.by_last_use.remove(&(last_use, id));
             self.by_id.remove(&id);
             forgotten.push(id);
         }
@@ -206,12 +238,12 @@ impl Producer {
 
     /// The sequence that continues this epoch.
     pub(super) fn sequence_next(&self) -> u32 {
-        let newest = self.batches.back().expect("a producer is made with its first batch");
-        sequence_add(newest.sequence_first, newest.record_count)
+        let newest = self.batches.back();
+        newest.map_or(0, |newest| sequence_add(newest.sequence_first, newest.record_count))
     }
 
     fn oldest(&self) -> &AcceptedBatch {
-        self.batches.front().expect("a producer is made with its first batch")
+        self.batches.front().expect("only an epoch with batches is searched")
     }
 }
 
@@ -259,6 +291,7 @@ mod tests {
             base_offset: 50,
         };
         let producer = Producer {
+            transaction_next: 0,
             epoch: ProducerEpoch(0),
             last_use: NOW,
             epoch_records: u64::from(SEQUENCE_MAX - ahead) + 1,
@@ -365,10 +398,10 @@ mod tests {
         let mut table = table(&[(batch(0, 0, 1), 0)]);
         let day_ms = 24 * 60 * 60 * 1_000;
         let after = |days: u64| EntryTime::from_ms(NOW.ms() + days * day_ms);
-        assert_eq!(table.forget_idle(after(6)), []);
+        assert_eq!(table.forget_idle(after(6), &OpenTransactions::default()), []);
         table.record(batch(0, 1, 1), 1, after(6));
-        assert_eq!(table.forget_idle(after(12)), []);
-        assert_eq!(table.forget_idle(after(13)), [ProducerId(7)]);
+        assert_eq!(table.forget_idle(after(12), &OpenTransactions::default()), []);
+        assert_eq!(table.forget_idle(after(13), &OpenTransactions::default()), [ProducerId(7)]);
         assert_eq!(table, Producers::default());
     }
 
@@ -379,7 +412,7 @@ mod tests {
             let identity = BatchIdentity { producer: ProducerId(number), ..batch(0, 0, 1) };
             table.record(identity, number, EntryTime(NOW.0 + number));
         }
-        assert_eq!(table.forget_idle(NOW), [ProducerId(0)]);
+        assert_eq!(table.forget_idle(NOW, &OpenTransactions::default()), [ProducerId(0)]);
         assert_eq!(table.len(), PRODUCERS_MAX);
     }
 }

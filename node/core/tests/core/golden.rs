@@ -14,14 +14,15 @@ use node_core::event_index::{Catalog, Page};
 use node_core::groups::{GroupCommand, GroupTable};
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState};
 use node_core::partition::{
-    IdRow, IndexRecord, KeyTable, LogCommand, PartitionState, PointerRow, SeenId, SnapshotPage,
+    Aborted, IdRow, IndexRecord, KeyTable, LogCommand, PartitionState, PointerRow, SeenId,
+    SnapshotPage,
 };
 use node_core::time_ranges::TimeRanges;
 
 /// Decodes bytes and encodes them again.
 type Again = fn(Bytes) -> Result<Bytes, DecodeError>;
 
-const AGAIN: [(&str, Again); 15] = [
+const AGAIN: [(&str, Again); 16] = [
     ("log-command", |bytes| LogCommand::decode(bytes).map(|value| value.encode())),
     ("group-command", |bytes| GroupCommand::decode(bytes).map(|value| value.encode())),
     ("metadata-command", |bytes| MetadataCommand::decode(bytes).map(|value| value.encode())),
@@ -32,6 +33,7 @@ const AGAIN: [(&str, Again); 15] = [
     ("event-catalog", |bytes| Catalog::decode(bytes).map(|value| value.encode())),
     ("time-ranges", |bytes| TimeRanges::decode(bytes).map(|value| value.encode())),
     ("key-table", |bytes| KeyTable::decode(bytes).map(|value| value.encode())),
+    ("aborted", |bytes| Aborted::decode(bytes).map(|aborted| aborted.encode())),
     ("seen-id", |bytes| SeenId::decode(bytes).map(SeenId::encode)),
     ("pointer-row", |bytes| PointerRow::decode(bytes).map(|value| value.encode())),
     ("snapshot-page", |bytes| SnapshotPage::decode(bytes).map(|value| value.encode())),

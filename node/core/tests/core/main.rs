@@ -15,3 +15,4 @@ mod more_partitions;
 mod partition_model;
 mod placement_is_even;
 mod rebalance_model;
+mod transactions;

@@ -14,7 +14,7 @@ use node_service::append::{Append, Appended};
 use node_service::error::ApiError;
 use node_service::names::{self, TopicPartition};
 use node_service::read::{
-    Fetch, Fetched, FindOffset, KeyRead, Level, OffsetPosition, OffsetsFound, ReadKey,
+    Fetch, Fetched, FindOffset, Isolation, KeyRead, Level, OffsetPosition, OffsetsFound, ReadKey,
 };
 use node_service::{ApiResult, KeyVersion};
 
@@ -41,6 +41,7 @@ pub(super) fn append(request: v1::AppendRequest) -> ApiResult<Append> {
 
 pub(super) fn fetch(request: &v1::FetchRequest) -> ApiResult<Fetch> {
     Ok(Fetch {
+        isolation: Isolation::Native,
         partition: names::partition(&request.topic, request.partition)?,
         topic_id: topic_id(&request.topic_id),
         offset: request.offset,
@@ -89,7 +90,12 @@ pub(super) fn list_offsets(request: &v1::ListOffsetsRequest) -> ApiResult<FindOf
             return Err(ApiError::invalid(message));
         }
     };
-    Ok(FindOffset { partition, position, level: level(request.level, None)? })
+    Ok(FindOffset {
+        isolation: Isolation::Native,
+        partition,
+        position,
+        level: level(request.level, None)?,
+    })
 }
 
 /// Parses a read level. The default is linearizable.
@@ -118,7 +124,7 @@ fn fetch_bytes(max_bytes: u32) -> usize {
     }
 }
 
-fn within(timeout_ms: u32, default: Duration) -> Duration {
+pub(super) fn within(timeout_ms: u32, default: Duration) -> Duration {
     match timeout_ms {
         0 => default,
         ms => Duration::from_millis(ms.into()),

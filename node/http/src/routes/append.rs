@@ -116,7 +116,7 @@ pub(super) async fn append_to_key(
 ) -> Acknowledgement {
     let key = path.key(query.key_base64.as_deref())?;
     let mut records = typed(incoming::records(&headers, &body)?, query.r#type)?;
-    check_copies("key", &key, &records)?;
+    check_copies("key", key.len() * records.len())?;
     records.iter_mut().for_each(|record| record.key = Some(key.clone()));
     send(&session, &path.topic, &headers, records).await
 }
@@ -131,19 +131,15 @@ async fn send(
     let conditions = Conditions::of(headers)?;
     let (expected, idempotency) = (conditions.expected(&records)?, conditions.idempotency()?);
     let appended = session.append(topic, Append { records, expected, idempotency }).await?;
-    let events = appended.events.into_iter().map(|event| Placed {
-        id: event.id.map(|id| String::from_utf8_lossy(&id).into_owned()),
-        partition: event.partition,
-        offset: event.offset,
-        duplicate: event.is_duplicate,
-    });
-    let version = appended.version;
-    Ok((version.map(etag), Json(Appended { events: events.collect(), version })))
+    Ok((appended.version.map(etag), Json(appended.into())))
 }
 
-fn typed(mut records: Vec<AppendRecord>, event_type: Option<String>) -> Reply<Vec<AppendRecord>> {
+pub(super) fn typed(
+    mut records: Vec<AppendRecord>,
+    event_type: Option<String>,
+) -> Reply<Vec<AppendRecord>> {
     let Some(event_type) = event_type.map(Bytes::from) else { return Ok(records) };
-    check_copies("type", &event_type, &records)?;
+    check_copies("type", event_type.len() * records.len())?;
     for AppendRecord { headers, .. } in &mut records {
         if event_type.is_empty() || headers.iter().any(|header| header.name == names::TYPE) {
             return Err(Problem::invalid("type: is empty, or an event has a type of its own"));
@@ -156,11 +152,32 @@ fn typed(mut records: Vec<AppendRecord>, event_type: Option<String>) -> Reply<Ve
 }
 
 /// A parameter is copied into every record, which must not multiply a request's size.
-fn check_copies(name: &str, parameter: &[u8], records: &[AppendRecord]) -> Reply<()> {
-    if parameter.len() * records.len() > limits::API_BODY_BYTES_MAX {
+pub(super) fn check_copies(name: &str, copied_bytes: usize) -> Reply<()> {
+    if copied_bytes > limits::API_BODY_BYTES_MAX {
         return Err(Problem::invalid(format!("{name}: is too long for so many events")));
     }
     Ok(())
+}
+
+/// The idempotency key of a call whose conditions are in its body.
+pub(super) fn idempotency_key(headers: &HeaderMap) -> Reply<Option<IdempotencyKey>> {
+    let conditions = Conditions::of(headers)?;
+    if conditions.if_match.or(conditions.if_none_match).is_some() {
+        return Err(Problem::invalid("If-Match: this call has `expected_version` instead"));
+    }
+    conditions.idempotency()
+}
+
+impl From<node_gateway::Appended> for Appended {
+    fn from(appended: node_gateway::Appended) -> Appended {
+        let events = appended.events.into_iter().map(|event| Placed {
+            id: event.id.map(|id| String::from_utf8_lossy(&id).into_owned()),
+            partition: event.partition,
+            offset: event.offset,
+            duplicate: event.is_duplicate,
+        });
+        Appended { events: events.collect(), version: appended.version }
+    }
 }
 
 impl<'a> Conditions<'a> {

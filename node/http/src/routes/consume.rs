@@ -107,14 +107,11 @@ pub(super) async fn poll(
 pub(super) async fn commit(
     session: Caller,
     Path(path): Path<GroupPath>,
-    Json(Commit { member_id, generation, offsets }): Json<Commit>,
+    Json(commit): Json<Commit>,
 ) -> Reply<StatusCode> {
+    let ((member_id, generation), offsets) = commit.into_parts();
     // A poll without events has nothing to commit.
     if !offsets.is_empty() {
-        let offsets = offsets
-            .into_iter()
-            .map(|it| GroupOffset::new(it.topic, it.partition, it.offset))
-            .collect();
         session
             .client
             .groups()
@@ -131,4 +128,11 @@ pub(super) async fn commit(
 pub(super) async fn leave(session: Caller, Path(path): Path<MemberPath>) -> Reply<StatusCode> {
     session.leave(path.group, path.member).await?;
     Ok(StatusCode::NO_CONTENT)
+}
+
+impl Commit {
+    pub(super) fn into_parts(self) -> ((String, i64), Vec<GroupOffset>) {
+        let offset = |it: Offset| GroupOffset::new(it.topic, it.partition, it.offset);
+        ((self.member_id, self.generation), self.offsets.into_iter().map(offset).collect())
+    }
 }

@@ -5,6 +5,7 @@
 
 mod access;
 mod append;
+mod atomic;
 mod cluster;
 mod consume;
 mod groups;
@@ -22,6 +23,7 @@ type Caller = axum::Extension<node_gateway::Session>;
 pub(crate) fn all() -> OpenApiRouter {
     OpenApiRouter::new()
         .routes(routes!(append::append, read::read))
+        .routes(routes!(atomic::append_atomic))
         .routes(routes!(read::follow))
         .routes(routes!(keys::list_keys))
         .routes(routes!(append::append_to_key, keys::read_key))

@@ -17,9 +17,8 @@ use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::names::{self, TopicPartition};
+use node_service::read::Isolation;
 use node_service::{RequestContext, route};
-
-const READ_COMMITTED: i8 = 1;
 
 /// The requested topics and partitions, in request order.
 #[derive(Default)]
@@ -78,13 +77,14 @@ impl RequestedPartitions {
     pub(super) fn answer(
         mut self,
         responses: Vec<PartitionData>,
-        isolation_level: i8,
+        isolation: Isolation,
     ) -> Vec<FetchableTopicResponse> {
-        for ((topic, _, name), data) in self.partitions.iter().zip(responses) {
+        for ((topic, _, name), mut data) in self.partitions.iter().zip(responses) {
             // As in Kafka, a partition that was read lists aborted transactions only for
             // read_committed.
-            let is_read_committed = isolation_level == READ_COMMITTED && data.error_code == 0;
-            let aborted = (is_read_committed || name.is_err()).then(Vec::new);
+            let is_read_committed = isolation == Isolation::ReadCommitted && data.error_code == 0;
+            let aborted = (is_read_committed || name.is_err())
+                .then(|| data.aborted_transactions.take().unwrap_or_default());
             self.topics[*topic].partitions.push(data.with_aborted_transactions(aborted));
         }
         self.topics

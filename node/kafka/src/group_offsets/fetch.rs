@@ -2,12 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::offset_fetch_response::{
     OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use node_core::groups::GroupOffset;
+use node_runtime::limits;
 
 use crate::classic_protocol::text;
 use crate::consumer_protocol;
@@ -62,7 +64,9 @@ pub(crate) async fn fetch(
             consumer_protocol::check(ctx, &group.group_id, member, group.member_epoch)
                 .await
                 .map_err(code_of)?;
-            offsets(ctx, &group.group_id, named.as_ref()).await.map_err(code_of)
+            offsets(ctx, &group.group_id, named.as_ref(), request.require_stable)
+                .await
+                .map_err(code_of)
         };
         let response = OffsetFetchResponseGroup::default().with_group_id(group.group_id.clone());
         let response = match topics.await {
@@ -85,13 +89,14 @@ async fn fetch_one(
         Requested::default()
             .only_new(topics.into_iter().map(|topic| (topic.name, topic.partition_indexes)))
     });
-    let (topics, code) = match offsets(ctx, &request.group_id, named.as_ref()).await {
-        Ok(topics) => (topics, 0),
-        Err(error) => {
-            let code = code_of(error);
-            (named.iter().flatten().map(|topic| refused(topic, code)).collect(), code)
-        }
-    };
+    let (topics, code) =
+        match offsets(ctx, &request.group_id, named.as_ref(), request.require_stable).await {
+            Ok(topics) => (topics, 0),
+            Err(error) => {
+                let code = code_of(error);
+                (named.iter().flatten().map(|topic| refused(topic, code)).collect(), code)
+            }
+        };
     let topics = topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|partition| {
             OffsetFetchResponsePartition::default()
@@ -126,6 +131,7 @@ async fn offsets(
     ctx: &RequestContext,
     group: &GroupId,
     named: Option<&Named>,
+    require_stable: bool,
 ) -> Result<Vec<OffsetFetchResponseTopics>, ApiError> {
     let partitions = named.map(|named| {
         let valid = named.iter().filter_map(|(topic, numbers)| {
@@ -135,15 +141,25 @@ async fn offsets(
         valid.collect()
     });
     let request = names::group(group).map(|group| FetchOffsets { group, partitions });
-    let mut found: BTreeMap<TopicName, BTreeMap<i32, GroupOffset>> = BTreeMap::new();
-    for Committed { topic, partition, at } in groups::fetch_offsets(ctx, request).await? {
+    let mut found: BTreeMap<TopicName, BTreeMap<i32, OffsetFetchResponsePartitions>> =
+        BTreeMap::new();
+    let fetched = groups::fetch_stable_offsets(ctx, request, limits::MARKER_WAIT);
+    let (offsets, unstable) = fetched.await?;
+    for Committed { topic, partition, at } in offsets {
         let number = i32::try_from(partition).unwrap_or(i32::MAX);
-        found.entry(TopicName(text(&topic))).or_default().insert(number, at);
+        found
+            .entry(TopicName(text(&topic)))
+            .or_default()
+            .insert(number, partition_out(number, Some(at)));
+    }
+    for (topic, partition) in unstable.into_iter().filter(|_| require_stable) {
+        let number = i32::try_from(partition).unwrap_or(i32::MAX);
+        let pending =
+            partition_out(number, None).with_error_code(ResponseError::UnstableOffsetCommit.code());
+        found.entry(TopicName(text(&topic))).or_default().insert(number, pending);
     }
     let Some(named) = named else {
-        let all = found.into_iter().map(|(name, offsets)| {
-            topic_out(name, offsets.into_iter().map(|(number, at)| partition_out(number, Some(at))))
-        });
+        let all = found.into_iter().map(|(name, offsets)| topic_out(name, offsets.into_values()));
         return Ok(all.collect());
     };
     let topics = named.iter().map(|topic| {
@@ -156,7 +172,8 @@ async fn offsets(
         }
         let mut offsets = found.get_mut(name);
         let partitions = numbers.iter().map(|number| {
-            partition_out(*number, offsets.as_mut().and_then(|offsets| offsets.remove(number)))
+            let found = offsets.as_mut().and_then(|offsets| offsets.remove(number));
+            found.unwrap_or_else(|| partition_out(*number, None))
         });
         topic_out(name.clone(), partitions)
     });

@@ -62,7 +62,7 @@ pub(super) fn check(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
             walk.fixed(4)?;
             walk.tags()
         }
-        _ => super::access::check(walk, key),
+        _ => super::transactions::check(walk, key, version),
     }
 }
 
@@ -78,7 +78,7 @@ fn quota(walk: &mut Walk<'_>) -> Walked {
 }
 
 /// Topics by name, each with its partitions.
-fn topics(walk: &mut Walk<'_>, partition: impl Fn(&mut Walk<'_>) -> Walked) -> Walked {
+pub(super) fn topics(walk: &mut Walk<'_>, partition: impl Fn(&mut Walk<'_>) -> Walked) -> Walked {
     walk.array(|topic| {
         topic.string()?;
         topic.array(&partition)?;

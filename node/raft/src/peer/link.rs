@@ -3,6 +3,7 @@
 
 mod access;
 mod admin;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

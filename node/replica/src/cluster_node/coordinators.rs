@@ -9,6 +9,7 @@ mod classic;
 mod expiry;
 mod kafka;
 mod patterns;
+mod pending;
 mod recreated;
 mod sessions;
 

@@ -27,6 +27,7 @@ mod registry;
 mod repairer;
 mod replica;
 mod topic_settings;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -100,6 +101,7 @@ pub struct ClusterNode {
     /// failed to open.
     first_attempts: Mutex<Vec<oneshot::Receiver<()>>>,
     sessions: GroupSessions,
+    transaction_queues: transactions::Queues,
     recent_syncs: Mutex<cluster_report::RecentSyncs>,
 }
 
@@ -162,6 +164,7 @@ impl ClusterNode {
             recreated: Mutex::default(),
             first_attempts: Mutex::default(),
             sessions: GroupSessions::new(),
+            transaction_queues: transactions::Queues::default(),
             recent_syncs: Mutex::default(),
         });
         cluster_node.open_stored_replicas().await?;
@@ -228,6 +231,7 @@ impl ClusterNode {
         self.spawn(self.clone().run_retention());
         self.spawn(self.clone().run_drain());
         self.spawn(self.clone().maintain_groups());
+        self.spawn(self.clone().maintain_transactions());
         self.spawn(self.clone().propose_for_join_rounds());
     }
 

@@ -17,7 +17,9 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
 use node_core::cause::Cause;
-use node_core::partition::{Append, AppendBatch, BatchIds, BatchKeys, BatchOutcome};
+use node_core::partition::{
+    Append, AppendBatch, BatchIds, BatchKeys, BatchOutcome, TransactionStep,
+};
 use node_core::time::{EntryTime, HybridClock};
 use node_core::zoo::{self, Bug};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
@@ -52,6 +54,9 @@ pub struct NewAppend {
     pub on_disk: bool,
     /// Replace the records' timestamps with the entry's time (Kafka's LogAppendTime).
     pub log_append_time: bool,
+    pub step: Option<Box<TransactionStep>>,
+    /// Wait for keys and ids that the transaction of another producer has locked.
+    pub waits_for_locks: bool,
 }
 
 impl NewAppend {
@@ -67,6 +72,8 @@ impl NewAppend {
             validated: false,
             on_disk: false,
             log_append_time: false,
+            step: None,
+            waits_for_locks: true,
         }
     }
 }
@@ -121,7 +128,11 @@ impl Partition {
             validated,
             on_disk,
             log_append_time,
+            step,
+            waits_for_locks,
         } = append;
+        // Readers wait for a marker, so neither a full disk nor a pause holds it back.
+        let is_marker = step.as_ref().is_some_and(|step| step.marker.is_some());
         let append = AppendBatch {
             expect_end_offset,
             bytes: batch,
@@ -130,6 +141,7 @@ impl Partition {
             any_sequence,
             validated,
             on_disk,
+            step,
         };
         if !append.fits_an_entry() {
             return Err(AppendError::TooLarge);
@@ -137,12 +149,14 @@ impl Partition {
         if self.raft.summary().role != Role::Leader && !self.raft.is_handing_over() {
             return Err(AppendError::NotLeader { leader: self.raft.status().leader });
         }
-        if self.context.linearizer.liveness.any_disk_low()
+        if !is_marker
+            && self.context.linearizer.liveness.any_disk_low()
             && self.context.linearizer.liveness.disk_low(self.raft.status().members.into_values())
         {
             return Err(AppendError::DiskFull);
         }
-        if append.keys.is_some() {
+        self.wait_for_locks(&append, waits_for_locks, deadline).await?;
+        if append.keys.is_some() && !is_marker {
             let resumed = tokio::time::timeout_at(deadline, self.append_pause.read()).await;
             drop(resumed.map_err(|_| AppendError::Overloaded)?);
         }

@@ -81,11 +81,13 @@ impl Partition {
         let time = self.stamp(self.context.clock.now_ms());
         let mut command =
             IndexKeys { time, keys_end: view.keys_end, base_offset, keys: Vec::new() };
-        if base_offset < view.high_watermark {
+        if base_offset < view.stable_offset {
             let reader = BatchReader { disk: WorkClass::Index, ..self.reader.clone() };
-            let run = reader.read(base_offset, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE);
+            let run = reader.read(base_offset, view.stable_offset, limits::SCANNED_BYTES_AT_ONCE);
             let run = run.await.inspect_err(|failure| log(failure)).ok()?;
-            command = scan::visit(quipu_batch::split(run.bytes).flatten().collect(), command).await;
+            let batches =
+                self.hide_aborted(run.bytes).await.inspect_err(|failure| log(failure)).ok()?;
+            command = scan::visit(quipu_batch::split(batches).flatten().collect(), command).await;
         }
         if command.end() == view.keys_end {
             return None;

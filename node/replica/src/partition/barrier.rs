@@ -10,6 +10,7 @@ use super::Partition;
 use super::read::BatchReadError;
 use super::read_key::KeyReadError;
 use node_core::cause::Cause;
+use node_core::transactions::Owner;
 use node_raft::{RaftGroupError, ReplicaAddr, Role};
 use node_runtime::limits;
 
@@ -51,6 +52,8 @@ pub enum ReadError {
     TooCostly(#[from] quipu_cel::TooCostlyError),
     #[error(transparent)]
     Registry(#[from] node_schemas::RegistryError),
+    #[error("{0} is still open")]
+    TransactionOpen(Owner),
     #[error("this replica has stopped: {0}")]
     Stopped(#[source] Cause),
 }

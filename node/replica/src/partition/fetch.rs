@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use node_core::cause::Cause;
+use node_core::partition::Aborted;
 use node_core::zoo::{self, Bug};
 use tokio::time::Instant;
 
@@ -16,6 +17,23 @@ use super::time_search::{TimeSearch, TimedRecord};
 use node_raft::Role;
 use node_runtime::limits;
 
+/// What a reader gets of transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Isolation {
+    /// Records below the stable offset, with placeholders instead of aborted batches.
+    Native,
+    /// All batches below the stable offset, and the list of aborted transactions.
+    ReadCommitted,
+    ReadUncommitted,
+}
+
+impl Isolation {
+    /// Where the log ends for such a reader.
+    pub fn end(self, stable_offset: u64, high_watermark: u64) -> u64 {
+        if self == Isolation::ReadUncommitted { high_watermark } else { stable_offset }
+    }
+}
+
 /// The parameters of a fetch.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchQuery {
@@ -25,6 +43,7 @@ pub struct FetchQuery {
     /// How long to wait for `bytes_min`.
     pub wait_until: Instant,
     pub level: Level,
+    pub isolation: Isolation,
     /// The deadline for the read barrier.
     pub deadline: Instant,
 }
@@ -36,6 +55,9 @@ pub struct Fetched {
     pub next_offset: u64,
     pub log_start: u64,
     pub high_watermark: u64,
+    pub stable_offset: u64,
+    /// Empty unless the isolation is `ReadCommitted`.
+    pub aborted: Vec<Aborted>,
     pub staleness: Option<Duration>,
     /// The batch headers were checked against their records when they were appended.
     pub is_validated: bool,
@@ -56,6 +78,7 @@ pub enum OffsetPosition {
 #[derive(Debug, Clone, Copy)]
 pub struct OffsetQuery {
     pub position: OffsetPosition,
+    pub isolation: Isolation,
     pub level: Level,
     /// The deadline for the read barrier.
     pub deadline: Instant,
@@ -84,6 +107,13 @@ pub struct OffsetsFound {
     pub record: Option<TimedRecord>,
 }
 
+impl Fetched {
+    /// Whether a reader can get more batches at once.
+    pub fn has_more(&self, isolation: Isolation) -> bool {
+        self.next_offset < isolation.end(self.stable_offset, self.high_watermark)
+    }
+}
+
 impl Partition {
     /// Reads whole batches, starting with the one that contains the offset, and charges them to
     /// `memory`.
@@ -94,6 +124,10 @@ impl Partition {
     ) -> Result<Fetched, ReadError> {
         let within = query.deadline.saturating_duration_since(Instant::now());
         let mut staleness = self.barrier(query.level, query.deadline).await?;
+        // A commit is acknowledged before its markers are written, so even a fetch that waits for
+        // no records gives them a moment. If they don't come, it ends before the high watermark.
+        let mut awaits_markers =
+            query.isolation == Isolation::Native && query.wait_until <= Instant::now();
         let led = self.leads();
         // Stop waiting if this leader is deposed, so that the client can go to another node.
         let is_over = || Instant::now() >= query.wait_until || (led && !self.leads());
@@ -105,20 +139,35 @@ impl Partition {
         loop {
             let view = changes.borrow_and_update().clone();
             self.check_offset(query.offset, query.level, &view)?;
+            let end = query.isolation.end(view.stable_offset, view.high_watermark);
             let bytes_max = query.bytes_max.min(memory.allowance());
-            let plan = self
-                .reader
-                .for_load(memory)
-                .plan(query.offset..view.high_watermark, bytes_max)
-                .await;
+            let plan = self.reader.for_load(memory).plan(query.offset..end, bytes_max).await;
             let plan = plan.map_err(failure)?;
             // A response that is limited by `bytes_max` will not grow by waiting.
-            let cut = plan.next_offset < view.high_watermark;
+            let cut = plan.next_offset < end;
+            if !cut && end < view.high_watermark && std::mem::take(&mut awaits_markers) {
+                let until = Instant::now() + limits::MARKER_WAIT;
+                drop(self.wait_until_stable(view.high_watermark, until).await);
+                continue;
+            }
             let enough = plan.bytes > 0 && (cut || plan.bytes >= query.bytes_min);
             if enough || is_over() {
                 let run = self.reader.load_within(plan, memory).await.map_err(failure)?;
+                let (mut record_set, mut aborted) = (run.bytes, Vec::new());
+                match query.isolation {
+                    _ if view.aborted_end <= query.offset => {}
+                    Isolation::Native => {
+                        record_set = self.hide_aborted(record_set).await.map_err(failure)?
+                    }
+                    Isolation::ReadCommitted => {
+                        aborted = self.aborted_in(&record_set).await.map_err(failure)?
+                    }
+                    Isolation::ReadUncommitted => {}
+                }
                 return Ok(Fetched {
-                    record_set: run.bytes,
+                    record_set,
+                    aborted,
+                    stable_offset: view.stable_offset,
                     next_offset: run.next_offset,
                     log_start: view.log_start,
                     high_watermark: view.high_watermark,
@@ -227,8 +276,17 @@ impl Partition {
         memory: &mut Reservation,
     ) -> Result<OffsetsFound, ReadError> {
         self.barrier(query.level, query.deadline).await?;
+        // A native reader gets the high watermark, up to which it must read to miss no commit.
+        let ends_at_stable = query.isolation == Isolation::ReadCommitted;
+        if ends_at_stable && query.position == OffsetPosition::Latest {
+            let until = Instant::now() + limits::MARKER_WAIT;
+            drop(self.wait_until_stable(self.view().high_watermark, until).await);
+        }
         loop {
-            let view = self.view();
+            let mut view = self.view();
+            if ends_at_stable {
+                view.high_watermark = view.stable_offset;
+            }
             let found = self.find_offset_in(&view, query, memory).await;
             // Retry if retention deleted part of the log during the search.
             let is_trimmed = found.is_err() && self.view().log_start != view.log_start;

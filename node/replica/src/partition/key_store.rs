@@ -9,9 +9,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use node_core::ids::GroupId;
 use node_core::partition::{
-    Append, IdGenerations, IdRow, KeyHash, KeyHead, KeyTable, Loaded, PartitionState, PointerRow,
-    SeenId,
+    Append, AppendBatch, IdGenerations, IdRow, KeyHash, KeyHead, KeyTable, Loaded, PartitionState,
+    PointerRow, SeenId,
 };
+use node_core::transactions::Decision;
 use node_core::zoo::{self, Bug};
 use parking_lot::Mutex;
 
@@ -111,11 +112,13 @@ impl KeyStore {
         append: &Append,
     ) -> Result<Loaded, StorageError> {
         let Some(tables) = state.disk_tables() else { return Ok(Loaded::default()) };
-        let keyed = append.batches.iter().filter_map(|batch| batch.keys.as_ref());
-        let mut loaded = self.load_keys(keyed.flat_map(|keys| {
-            let expected = keys.expected.iter().map(|expected| expected.key);
-            keys.records.iter().flatten().copied().chain(expected)
-        }))?;
+        let steps = append.batches.iter().filter_map(|batch| batch.step.as_ref());
+        let commits = steps.filter(|step| step.marker == Some(Decision::Commit));
+        let open = state.open_transactions();
+        let committed =
+            commits.flat_map(|step| open.written_keys(step.transaction.session.producer));
+        let named = append.batches.iter().flat_map(AppendBatch::named_keys);
+        let mut loaded = self.load_keys(named.chain(committed))?;
         let Some(generations) = tables.ids else { return Ok(loaded) };
         let unique = append.batches.iter().filter_map(|batch| batch.ids.as_ref());
         for id in BTreeSet::from_iter(unique.flat_map(|ids| &ids.records)) {

@@ -63,8 +63,11 @@ impl Partition {
         memory: &mut Reservation,
     ) -> Result<KeyList, ReadError> {
         self.barrier(query.level, query.deadline).await?;
+        if query.level != Level::Committed {
+            self.wait_until_stable(self.view().high_watermark, query.deadline).await?;
+        }
         loop {
-            let PartitionView { log_start, high_watermark, .. } =
+            let PartitionView { log_start, high_watermark, stable_offset, .. } =
                 self.view_for_keys(query.may_be_building, query.deadline).await?;
             let cursor =
                 query.cursor.unwrap_or(KeyListCursor { start: log_start, next: log_start });
@@ -75,7 +78,7 @@ impl Partition {
                     high_watermark,
                 });
             }
-            let listed = self.list_keys_from(cursor, query.keys_max, high_watermark, memory).await;
+            let listed = self.list_keys_from(cursor, query.keys_max, stable_offset, memory).await;
             // Otherwise retention has deleted a record during the read.
             if listed.is_ok()
                 || self.view().log_start == log_start
@@ -109,9 +112,12 @@ impl Partition {
         };
         run_in_place(WorkClass::Client, find_first_records).await?;
         while !copier.is_full() {
-            let batches = self.batches_at(&copier.wanted, usize::MAX, memory).await?;
+            let mut batches = self.batches_at(&copier.wanted, usize::MAX, memory).await?;
             if batches.is_empty() {
                 break;
+            }
+            for batch in &mut batches {
+                *batch = self.hide_aborted(batch.clone()).await?;
             }
             copier = scan::visit(batches, copier).await;
             memory.resize(copier.bytes.max(1));

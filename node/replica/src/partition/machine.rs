@@ -14,14 +14,17 @@ use bytes::Bytes;
 use node_core::ids::{GroupId, ProducerId};
 use node_core::partition::retention::CheckpointClock;
 use node_core::partition::{
-    Applied as Effects, ChainHash, CheckpointLimits, CheckpointSummary, LogCommand, LogStartMoved,
-    Membership, PartitionState, checkpoint_without_keys,
+    Applied as Effects, ChainHash, CheckpointLimits, CheckpointSummary, Intent, IntentChange,
+    LogCommand, LogStartMoved, Membership, OpenTransactions, PartitionState,
+    checkpoint_without_keys,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 use node_core::zoo::{self, Bug};
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use super::aborted::AbortedIndex;
 use super::events::EventIndex;
 use super::index::OffsetIndex;
 use super::key_store::{KeyStore, RowWriter};
@@ -29,7 +32,7 @@ use super::pages::{KeyPages, PagedCheckpoint};
 use node_raft::{Applied, AppliedRows, SnapshotPages, StateMachine, StateSnapshot};
 use node_runtime::limits;
 use node_storage::keys::KeyKind;
-use node_storage::{Engine, Space, WriteBatch, keys, row};
+use node_storage::{Engine, KeyRange, Space, WriteBatch, keys, row};
 
 /// The applied state of a partition replica, as published to readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,6 +43,9 @@ pub struct PartitionView {
     pub stored_from: u64,
     /// End (exclusive) of what this replica may serve.
     pub high_watermark: u64,
+    /// No record below this offset is in an open transaction.
+    pub stable_offset: u64,
+    pub(crate) aborted_end: u64,
     pub chain_hash: ChainHash,
     pub bytes_kept: u64,
     pub producers: usize,
@@ -62,6 +68,9 @@ pub struct PartitionShared {
     pub keys: KeyStore,
     /// Empty where the topic does not index its events.
     pub events: EventIndex,
+    pub(super) aborted: AbortedIndex,
+    /// A copy of the state's, which changes together with `view`.
+    pub(super) open: Mutex<OpenTransactions>,
     pub view: watch::Sender<PartitionView>,
     /// Signalled when the log start moves, so that openraft adopts the checkpoint there as its
     /// snapshot.
@@ -78,6 +87,7 @@ pub struct PartitionMachine {
     shared: Arc<PartitionShared>,
     changed: Changed,
     unpublished: Option<Unpublished>,
+    unpublished_intents: Vec<IntentChange>,
     /// Rows held back by [`Bug::HeadBeforeRows`].
     #[cfg(quipu_zoo)]
     late: WriteBatch,
@@ -95,6 +105,7 @@ struct Changed {
 
 /// Marks applied or installed state that is not yet published to readers.
 struct Unpublished {
+    is_installed: bool,
     start_moved: bool,
 }
 
@@ -125,6 +136,11 @@ impl PartitionMachine {
                 if state.disk_tables().is_none() {
                     in_memory::restore(&mut state, group, &*engine)?;
                 }
+                if state.has_had_transactions() {
+                    let intents =
+                        row::list(&*engine, &all_intents(group)).map_err(io::Error::other)?;
+                    state.restore_intents(intents).map_err(invalid_data)?;
+                }
                 state
             }
         };
@@ -132,6 +148,8 @@ impl PartitionMachine {
             index: Arc::new(OffsetIndex::new(group, engine.clone())),
             keys: KeyStore::open(group, engine.clone()).map_err(io::Error::other)?,
             events: EventIndex::new(group, engine.clone()),
+            aborted: AbortedIndex::new(group, engine.clone()),
+            open: Mutex::new(state.open_transactions().clone()),
             view: watch::Sender::new(view_of(&state)),
             start_moved: Notify::new(),
             keys_behind: Notify::new(),
@@ -145,6 +163,7 @@ impl PartitionMachine {
             shared: shared.clone(),
             changed,
             unpublished: None,
+            unpublished_intents: Vec::new(),
             #[cfg(quipu_zoo)]
             late: WriteBatch::new(),
         };
@@ -180,6 +199,20 @@ impl PartitionMachine {
         for ids in applied.id_rows {
             row::put(&mut changed.batch, keys::event_ids(group, ids.base_offset), &ids.encode());
         }
+        for change in &applied.intents {
+            match change {
+                IntentChange::Added(intent) => put_intent(&mut changed.batch, group, intent),
+                IntentChange::Ended(_, numbers) => {
+                    for number in numbers {
+                        changed.batch.delete(Space::State, keys::intent(group, *number));
+                    }
+                }
+            }
+        }
+        self.unpublished_intents.extend(applied.intents);
+        for aborted in applied.aborted {
+            self.shared.aborted.put(aborted, &mut changed.batch);
+        }
         changed.producers.extend(applied.producers_changed);
         for gone in applied.producers_removed {
             changed.producers.remove(&gone);
@@ -201,12 +234,15 @@ impl PartitionMachine {
         for index in applied.checkpoints_removed {
             changed.batch.delete(Space::State, keys::checkpoint(group, index));
         }
-        if let Some(LogStartMoved { to, .. }) = applied.log_start_moved {
+        if let Some(LogStartMoved { from, to, .. }) = applied.log_start_moved {
             let last = to - u64::from(!zoo::is(Bug::IndexCutTooFar));
             changed.batch.delete_range(Space::State, keys::indexes_through(group, last));
             if self.state.disk_tables().is_some() {
                 let pointers = keys::numbered(KeyKind::BackPointers, group, 0..to);
                 changed.batch.delete_range(Space::State, pointers);
+            }
+            if self.state.aborted_end() >= from.max(1) {
+                self.shared.aborted.delete_before(to, &mut changed.batch);
             }
             changed.start_moved = true;
         }
@@ -308,20 +344,31 @@ impl StateMachine for PartitionMachine {
             rows = std::mem::replace(&mut self.late, rows);
         }
         row::put(&mut rows, keys::head(self.group), &self.state.encode_head());
-        self.unpublished = Some(Unpublished { start_moved: changed.start_moved });
+        self.unpublished =
+            Some(Unpublished { start_moved: changed.start_moved, is_installed: false });
         let shared = self.shared.clone();
         let end = self.state.next_offset();
         let index = self.state.applied().map_or(0, |applied| applied.index);
         let stored = move || {
             shared.index.stored(end);
+            shared.aborted.stored(end);
             shared.keys.stored(index);
         };
         Some(AppliedRows { rows, stored: Box::new(stored) })
     }
 
     fn publish(&mut self) {
-        let Some(Unpublished { start_moved }) = self.unpublished.take() else { return };
-        self.shared.view.send_replace(view_of(&self.state));
+        let Some(Unpublished { start_moved, is_installed }) = self.unpublished.take() else {
+            return;
+        };
+        self.shared.view.send_modify(|view| {
+            *view = view_of(&self.state);
+            let mut open = self.shared.open.lock();
+            self.unpublished_intents.drain(..).for_each(|change| open.apply(change));
+            if is_installed {
+                open.clone_from(self.state.open_transactions());
+            }
+        });
         if self.state.keys_end() < self.state.next_offset() {
             self.shared.keys_behind.notify_one();
         }
@@ -384,6 +431,11 @@ impl StateMachine for PartitionMachine {
             Some(paged) => self.key_pages().install(paged, &mut batch)?,
             None => in_memory::install(&state, group, &mut batch),
         }
+        if state.has_had_transactions() {
+            self.shared.aborted.delete_before(state.next_offset(), &mut batch);
+            batch.delete_range(Space::State, all_intents(group));
+            state.open_transactions().intents().for_each(|it| put_intent(&mut batch, group, it));
+        }
         for id in state.producer_ids() {
             if let Some(producer) = state.encode_producer(id) {
                 row::put(&mut batch, keys::producer(group, id), &producer);
@@ -393,7 +445,7 @@ impl StateMachine for PartitionMachine {
         row::put(&mut batch, keys::head(group), &state.encode_head());
         self.state = state;
         self.changed = Changed::default();
-        self.unpublished = Some(Unpublished { start_moved: false });
+        self.unpublished = Some(Unpublished { start_moved: false, is_installed: true });
         self.shared.index.clear();
         self.shared.keys.reset(paged.map(|paged| paged.index));
         Ok(batch)
@@ -404,11 +456,21 @@ impl StateMachine for PartitionMachine {
     }
 }
 
+fn all_intents(group: GroupId) -> KeyRange {
+    keys::numbered(KeyKind::Intent, group, 0..u64::MAX)
+}
+
+fn put_intent(batch: &mut WriteBatch, group: GroupId, intent: &Intent) {
+    row::put(batch, keys::intent(group, intent.number), &intent.encode());
+}
+
 fn view_of(state: &PartitionState) -> PartitionView {
     PartitionView {
         log_start: state.log_start(),
         stored_from: state.retained().stored_from,
         high_watermark: state.next_offset(),
+        stable_offset: state.stable_offset().max(state.log_start()),
+        aborted_end: state.aborted_end(),
         chain_hash: state.chain_hash(),
         bytes_kept: state.bytes_kept(),
         producers: state.producer_count(),

@@ -13,9 +13,11 @@
 //! - `time_search`: finds records by timestamp.
 //! - `memory`: the budget that all reads share.
 //! - `machine`: the Raft state machine and its rows in the store.
+//! - `transactions`: markers, and waiting for them; `aborted`: hides aborted records.
 //! - `producers`: lists the producer state, for tools.
 //! - `retention`: deletes records by age and size; `trim`: deletes them on request.
 
+mod aborted;
 mod append;
 mod back_pointers;
 mod backfill;
@@ -42,6 +44,7 @@ mod select;
 #[cfg(test)]
 mod tests;
 mod time_search;
+mod transactions;
 mod trim;
 
 use std::sync::Arc;
@@ -58,7 +61,7 @@ pub use barrier::{Level, ReadError};
 pub(crate) use entry_cache::EntryCache;
 pub use event_rules::EventRules;
 pub use events::{FindQuery, Found};
-pub use fetch::{FetchQuery, Fetched, OffsetPosition, OffsetQuery, OffsetsFound};
+pub use fetch::{FetchQuery, Fetched, Isolation, OffsetPosition, OffsetQuery, OffsetsFound};
 pub use list_keys::{KeyList, KeyListCursor, KeyListQuery};
 pub use machine::{PartitionMachine, PartitionShared, PartitionView};
 pub use memory::{ReadMemory, Reservation};

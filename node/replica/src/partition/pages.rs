@@ -32,13 +32,20 @@ pub(super) struct PagedCheckpoint {
     pub(super) index: u64,
     next_offset: u64,
     tables: DiskTables,
+    /// Markers and aborted records have no event ids.
+    has_gaps: bool,
 }
 
 impl PagedCheckpoint {
     /// `None` if the checkpoint's keys and ids are in memory.
     pub(super) fn of(state: &PartitionState) -> Option<Self> {
         let index = state.applied()?.index;
-        Some(Self { index, next_offset: state.next_offset(), tables: state.disk_tables()? })
+        Some(Self {
+            index,
+            next_offset: state.next_offset(),
+            tables: state.disk_tables()?,
+            has_gaps: state.has_had_transactions(),
+        })
     }
 
     fn decode(snapshot: Bytes) -> io::Result<Option<Self>> {
@@ -197,6 +204,9 @@ impl KeyPages {
         let range = keys::event_ids_within(self.group, offset..checkpoint.next_offset);
         for (_, body) in self.scan(&range, limit)? {
             page.ids.push(IdRow::decode(body).map_err(invalid_data)?);
+        }
+        if checkpoint.has_gaps {
+            return Ok(ids_from(page.ids.last().map_or(u64::MAX, IdRow::end), checkpoint));
         }
         let follow = |end, row: &IdRow| (row.base_offset == end).then(|| row.end());
         let end = page.ids.iter().try_fold(offset, follow).filter(|end| *end > offset);

@@ -93,6 +93,9 @@ impl Partition {
     ) -> Result<KeyRead, ReadError> {
         let mut early = zoo::is(Bug::KeyReadBeforeBarrier).then(|| self.view());
         let staleness = self.barrier(query.level, query.deadline).await?;
+        if query.level != Level::Committed {
+            self.wait_for_key(KeyHash::of(&query.key), query.deadline).await?;
+        }
         loop {
             // Take the view BEFORE the key lookup, so that the lookup covers all of it.
             let view = self.view_for_keys(query.may_be_building, query.deadline).await?;

@@ -79,7 +79,8 @@ impl Partition {
                 }
                 None => return,
             };
-        let indexes = view.checkpoints.iter().map(|checkpoint| checkpoint.position.index);
+        let stable = view.checkpoints.iter().take_while(|it| it.next_offset <= view.stable_offset);
+        let indexes = stable.map(|checkpoint| checkpoint.position.index);
         let allowed = indexes.take_while(|index| *index <= purge_limit).last().unwrap_or(0);
         let checkpoint_index = checkpoint_index.min(allowed);
         let time = self.stamp(now_ms).max(checkpoint_time.unwrap_or_default());

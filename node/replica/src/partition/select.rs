@@ -133,9 +133,10 @@ impl Partition {
             // Keep the reservation non-empty, so that the read returns a partial result instead of
             // waiting for memory.
             memory.resize(scan.picking.bytes.max(1));
-            let rest = scan.next_offset..fetched.high_watermark;
+            let rest = scan.next_offset..fetched.stable_offset;
             let run = self.reader.read_within(rest, at_once, memory).await.unwrap_or_default();
-            (batches, is_validated) = (run.bytes, run.is_validated);
+            is_validated = run.is_validated;
+            batches = self.hide_aborted(run.bytes).await.unwrap_or_default();
         }
         memory.resize(scan.picking.bytes);
         fetched.next_offset = scan.next_offset;

@@ -220,6 +220,10 @@ impl Step {
 
 impl Visitor for Step {
     fn opens(&mut self, header: &BatchHeader) -> bool {
+        if header.is_control() {
+            self.seen.end = header.last_offset() + 1;
+            return false;
+        }
         let is_trusted = self.is_validated && header.base_offset >= self.seen.start;
         if !is_trusted || header.max_timestamp_ms >= self.target_ms {
             return true;

@@ -111,6 +111,7 @@ pub async fn of_node(
             add("no_audit", "another topic has the name _audit", "copy it, and delete it");
         }
     }
+    concerns.extend(crate::transactions::concerns(cluster_node));
     pb::InspectAccessResponse { node_id: cluster_node.label().0, concerns }
 }
 

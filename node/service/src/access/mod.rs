@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use node_core::access::{Access, ResourceKind, SecretBytes};
 pub use node_core::access::{Operation, Resource};
-use node_core::ids::{GroupName, TopicName};
+use node_core::ids::{GroupName, TopicName, TransactionalId};
 use node_core::metadata::MetadataState;
 use node_core::zoo::{self, Bug};
 use parking_lot::Mutex;
@@ -88,6 +88,10 @@ pub fn topic(name: &TopicName) -> Resource<'_> {
 
 pub fn group(name: &GroupName) -> Resource<'_> {
     Resource(ResourceKind::Group, name.as_str())
+}
+
+pub fn transactional_id(id: &TransactionalId) -> Resource<'_> {
+    Resource(ResourceKind::TransactionalId, id.as_str())
 }
 
 impl RequestContext {

@@ -89,6 +89,14 @@ impl ApiError {
                 ErrorCode::BatchCorrupt,
                 "the batch contradicts itself; make it anew from its records",
             ),
+            AppendError::Locked | AppendError::LockedBy(_) | AppendError::TransactionEnded => {
+                Self::overloaded(format!("{what}: {failure}; try again"))
+            }
+            AppendError::MustAbort(_) | AppendError::TooManyLocks => Self::new(
+                ErrorCode::TooManyKeys,
+                format!("{what}: {failure}; abort, and try again"),
+            )
+            .with(Detail::MustAbort),
             AppendError::Stopped(_) => Self::stopping(),
         }
     }
@@ -122,6 +130,10 @@ impl ApiError {
             ReadError::NotCopied { .. } => {
                 Self::new(ErrorCode::NotSupported, format!("{what}: {failure}; fetch it there"))
             }
+            ReadError::TransactionOpen(_) => Self::new(
+                ErrorCode::TimedOut,
+                format!("{what}: {failure}; see `quipu transaction ls`"),
+            ),
             ReadError::Registry(_) => Self::new(ErrorCode::TimedOut, format!("{what}: {failure}")),
             ReadError::TooCostly(_) => {
                 Self::invalid(format!("{what}: {failure}; change it, or read on after that offset"))

@@ -79,6 +79,10 @@ pub enum Detail {
     InvalidTimestamps(Vec<u32>),
     /// The kind of resource to which access was denied.
     Denied(node_core::access::ResourceKind),
+    /// The transaction coordinator's reason.
+    Refused(node_core::transactions::Refusal),
+    /// The producer must abort its transaction, and may then run it again.
+    MustAbort,
 }
 
 /// The outcome and retry policy that an error code implies.

@@ -2,19 +2,21 @@
 //! join rounds are in `node_core::groups::classic`; the Kafka listener maps the errors to codes.
 
 use futures::FutureExt as _;
-use node_core::groups::classic::ClassicOutcome;
 use node_core::groups::classic::join_rounds::{
     Caller, Join, JoinRoundError, Joined, Leaver, Reply, Request, Sync, Synced,
 };
-use node_core::groups::{CommitOffsets, Committer, GroupOutcome, OffsetCommit};
+use node_core::groups::classic::{ClassicCommitter, ClassicOutcome};
+use node_core::groups::{CommitOffsets, Committer, GroupOutcome, OffsetCommit, StageOffsets};
 use node_core::ids::{Generation, GroupName, MemberId};
 use node_core::limits::{GROUP_MEMBER_NAME_BYTES_MAX, GROUP_MEMBERS_MAX};
 use node_core::time::EntryTime;
+use node_core::transactions::Session;
 use tokio::time::Instant;
 
-use super::coordinator::{group_error, of_outcome};
+use super::coordinator::{coordinator_of, group_error, of_outcome};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
+use crate::transactions::TransactionalWrite;
 use crate::{ApiResult, RequestContext};
 use node_replica::cluster_node::LeaderClassicGroup;
 use node_runtime::env::random_uuid;
@@ -43,6 +45,8 @@ pub struct ClassicCommit {
     pub offsets: Vec<OffsetCommit>,
     /// `None` if the committer is not a member of the group.
     pub caller: Option<Caller>,
+    /// The offsets belong to this producer's transaction.
+    pub transaction: Option<(TransactionalWrite, Session)>,
 }
 
 /// Generates a member id: the client id, sanitized and truncated to fit, and a UUID.
@@ -174,7 +178,7 @@ pub async fn commit_classic(
     request: ApiResult<ClassicCommit>,
 ) -> Result<(), ClassicGroupError> {
     let cluster_node = ctx.cluster_node()?;
-    let ClassicCommit { group, offsets, caller } = request?;
+    let ClassicCommit { group, offsets, caller, transaction } = request?;
     ctx.allow_reading(&group, offsets.iter().map(|offset| &offset.topic))?;
     let time = EntryTime::from_ms(cluster_node.clock().now_ms());
     // The commit is checked at its largest size, with the committer that the group may add to it.
@@ -184,10 +188,25 @@ pub async fn commit_classic(
     commit.check().map_err(|error| ApiError::invalid(format!("offsets: {error}")))?;
     let commit = CommitOffsets { committer: None, ..commit };
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let outcome = match caller {
-        Some(caller) => cluster_node.commit_as_classic(commit, caller, deadline).boxed().await,
-        None => cluster_node.commit_offsets(commit, deadline).boxed().await,
-    };
+    let outcome =
+        match (caller, transaction) {
+            (caller, Some((write, session))) => {
+                write.allow(ctx).await?;
+                let participant = coordinator_of(&cluster_node, &group)?;
+                let transaction = write.join(&cluster_node, session, participant, deadline).await?;
+                let classic = caller.map(|Caller { member, instance, generation }| {
+                    ClassicCommitter { member, instance, generation }
+                });
+                cluster_node
+                    .stage_offsets(StageOffsets { transaction, commit, classic }, deadline)
+                    .boxed()
+                    .await
+            }
+            (Some(caller), None) => {
+                cluster_node.commit_as_classic(commit, caller, deadline).boxed().await
+            }
+            (None, None) => cluster_node.commit_offsets(commit, deadline).boxed().await,
+        };
     let error =
         match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
             GroupOutcome::Committed => {

@@ -24,7 +24,7 @@ pub(super) async fn read_coordinator<R>(
     result.map_err(|failure| coordinator_error(cluster_node, coordinator, failure, deadline))
 }
 
-pub(super) fn coordinator_of(
+pub(crate) fn coordinator_of(
     cluster_node: &ClusterNode,
     group: &GroupName,
 ) -> Result<GroupId, ApiError> {
@@ -32,7 +32,7 @@ pub(super) fn coordinator_of(
     cluster_node.coordinator_of(group).ok_or_else(|| ApiError::not_leader("the coordinators", None))
 }
 
-pub(super) fn group_error(
+pub(crate) fn group_error(
     cluster_node: &ClusterNode,
     group: &GroupName,
     failure: CoordinatorError,
@@ -44,7 +44,7 @@ pub(super) fn group_error(
     }
 }
 
-pub(super) fn coordinator_error(
+pub(crate) fn coordinator_error(
     cluster_node: &ClusterNode,
     coordinator: GroupId,
     failure: CoordinatorError,
@@ -69,7 +69,7 @@ pub(super) fn coordinator_error(
 }
 
 /// Converts the outcome of a command that the coordinator rejected.
-pub(super) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> ApiError {
+pub(crate) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> ApiError {
     match outcome {
         GroupOutcome::UnknownGroup => ApiError::unknown_group(group.as_str()),
         GroupOutcome::UnknownMember => {
@@ -121,7 +121,11 @@ pub(super) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> ApiError 
             ApiError::regression(message, *committed)
         }
         GroupOutcome::TableFull { limit_bytes } => table_full(group, *limit_bytes >> 20),
-        GroupOutcome::Committed
+        GroupOutcome::TransactionEnded | GroupOutcome::OffsetsPending => {
+            ApiError::overloaded(format!("a transaction of group {group} is ending; try again"))
+        }
+        GroupOutcome::Transactions(_)
+        | GroupOutcome::Committed
         | GroupOutcome::Deleted
         | GroupOutcome::OffsetsDeleted { .. }
         | GroupOutcome::MembersChanged

@@ -10,7 +10,7 @@
 //! - `coordinator` finds a group's coordinator and converts its errors.
 
 mod classic;
-mod coordinator;
+pub(crate) mod coordinator;
 mod deletion;
 mod kafka;
 mod lag;
@@ -29,6 +29,7 @@ use node_core::groups::{
 };
 use node_core::ids::{GroupId, GroupName, NodeLabel, TopicName};
 use node_core::time::EntryTime;
+use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
 pub use self::classic::{
@@ -158,16 +159,26 @@ pub async fn commit(ctx: &RequestContext, request: ApiResult<Commit>) -> Result<
     .await
 }
 
-async fn commit_in(cluster_node: Arc<ClusterNode>, request: Commit) -> Result<(), ApiError> {
-    let Commit { group, offsets, committer, reset, within } = request;
+pub(crate) async fn checked_commit(
+    cluster_node: &ClusterNode,
+    request: Commit,
+    deadline: Instant,
+) -> ApiResult<CommitOffsets> {
+    let Commit { group, offsets, committer, reset, .. } = request;
     let time = EntryTime::from_ms(cluster_node.clock().now_ms());
-    let commit = CommitOffsets { group: group.clone(), offsets, committer, reset, time };
+    let commit = CommitOffsets { group, offsets, committer, reset, time };
     commit.check().map_err(|error| ApiError::invalid(format!("offsets: {error}")))?;
-    let deadline = deadline(Instant::now(), within);
+
     // Offsets of a topic that does not exist would be acknowledged, and soon garbage-collected.
     let partitions = commit.offsets.iter().map(|offset| (&offset.topic, offset.partition));
-    route::partitions_exist(&cluster_node, partitions, deadline).await?;
-    lag::within_ends(&cluster_node, &commit, deadline).boxed().await?;
+    route::partitions_exist(cluster_node, partitions, deadline).await?;
+    lag::within_ends(cluster_node, &commit, deadline).boxed().await?;
+    Ok(commit)
+}
+
+async fn commit_in(cluster_node: Arc<ClusterNode>, request: Commit) -> Result<(), ApiError> {
+    let (group, deadline) = (request.group.clone(), deadline(Instant::now(), request.within));
+    let commit = checked_commit(&cluster_node, request, deadline).await?;
     let outcome = cluster_node.commit_offsets(commit, deadline).boxed().await;
     match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
         GroupOutcome::Committed => {
@@ -183,24 +194,53 @@ pub async fn fetch_offsets(
     ctx: &RequestContext,
     request: ApiResult<FetchOffsets>,
 ) -> Result<Vec<Committed>, ApiError> {
+    let (offsets, unstable) = fetch_stable_offsets(ctx, request, limits::CALL_WITHIN).await?;
+    if unstable.is_empty() {
+        return Ok(offsets);
+    }
+    let message = "an open transaction has offsets of this group; see `quipu transaction ls`";
+    Err(ApiError::new(ErrorCode::TimedOut, message))
+}
+
+/// Waits up to `wait` for offsets in transactions. Also returns the partitions still pending.
+pub async fn fetch_stable_offsets(
+    ctx: &RequestContext,
+    request: ApiResult<FetchOffsets>,
+    wait: Duration,
+) -> ApiResult<(Vec<Committed>, BTreeSet<(TopicName, u32)>)> {
     let fetched = async {
         let cluster_node = ctx.cluster_node()?;
         let FetchOffsets { group, partitions } = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         // Recreated topics are read BEFORE the offsets: their old offsets may be purged at any
         // moment.
-        let recreated_topics =
-            cluster_node.recreated_topics(coordinator_of(&cluster_node, &group)?);
-        let offsets = read_coordinator(&cluster_node, &group, |table| {
-            offsets_of(table, &group, partitions.as_deref())
-        })
-        .await?;
+        let coordinator = coordinator_of(&cluster_node, &group)?;
+        let recreated_topics = cluster_node.recreated_topics(coordinator);
+        let named = partitions.iter().flatten();
+        let named = BTreeSet::from_iter(
+            named.flat_map(|(topic, numbers)| numbers.iter().map(move |number| (topic, *number))),
+        );
+        let is_wanted =
+            |key: &(TopicName, u32)| partitions.is_none() || named.contains(&(&key.0, key.1));
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        let read = |table: &GroupTable| offsets_of(table, &group, partitions.as_deref());
+        let read = cluster_node.read_stable_offsets(
+            (coordinator, &group),
+            is_wanted,
+            (wait, deadline),
+            read,
+        );
+        let (offsets, mut unstable) = read
+            .boxed()
+            .await
+            .map_err(|failure| group_error(&cluster_node, &group, failure, deadline))?;
         let mut offsets = offsets.unwrap_or_default();
         let is_visible = ctx.visibility_filter()?;
         offsets.retain(|offset| {
             !recreated_topics.contains(&offset.topic) && is_visible(access::topic(&offset.topic))
         });
-        Ok(offsets)
+        unstable.retain(|(topic, _)| is_visible(access::topic(topic)));
+        Ok((offsets, unstable))
     };
     ctx.unless_stopped(fetched).await
 }

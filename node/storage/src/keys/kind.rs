@@ -52,6 +52,10 @@ pub enum KeyKind {
     BackPointers = 23,
     /// Per log group and checkpoint index: how many of the checkpoint's pages have arrived.
     PageCursor = 24,
+    /// Per log group and number: an intent of an open transaction.
+    Intent = 25,
+    /// Per log group and offset of its marker: an aborted transaction.
+    Aborted = 26,
     /// Once per node: its uuid, its label, its cluster.
     NodeIdentity = 128,
     /// Once per node: the format of this store.
@@ -70,7 +74,7 @@ pub(super) enum Shape {
 
 impl KeyKind {
     /// All kinds, in the order of their keys.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 28] = [
         Self::Vote,
         Self::LastPurged,
         Self::Head,
@@ -95,6 +99,8 @@ impl KeyKind {
         Self::EventId,
         Self::BackPointers,
         Self::PageCursor,
+        Self::Intent,
+        Self::Aborted,
         Self::NodeIdentity,
         Self::StoreFormat,
     ];
@@ -125,6 +131,8 @@ impl KeyKind {
             Self::EventId => 22,
             Self::BackPointers => 23,
             Self::PageCursor => 24,
+            Self::Intent => 25,
+            Self::Aborted => 26,
             Self::NodeIdentity => 128,
             Self::StoreFormat => 129,
         }
@@ -155,6 +163,8 @@ impl KeyKind {
             | Self::EventIds
             | Self::KeyUndo
             | Self::BackPointers
+            | Self::Intent
+            | Self::Aborted
             | Self::PageCursor => Shape::GroupAndNumber,
             Self::InstalledKey | Self::EventId => Shape::GroupNumberAndHash,
             Self::RecordKey | Self::EventPage => Shape::GroupAndHash,

@@ -6,7 +6,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::key_versions::append_at;
 use super::*;
-use node_replica::partition::{OffsetPosition, OffsetQuery, Reservation};
+use node_replica::partition::{Isolation, OffsetPosition, OffsetQuery, Reservation};
 use node_runtime::env::WorkClass;
 use node_storage::{Durability, Engine, KeyRange, KeyValue, ScanLimit, WriteBatch};
 
@@ -101,6 +101,7 @@ async fn while_a_cold_disk_is_read_the_group_votes_and_takes_appends() {
     let fetch = |offset| {
         let partition = partition.clone();
         let query = FetchQuery {
+            isolation: Isolation::Native,
             offset,
             bytes_max: 1 << 20,
             bytes_min: 0,
@@ -116,8 +117,14 @@ async fn while_a_cold_disk_is_read_the_group_votes_and_takes_appends() {
         let position = OffsetPosition::EntryTime(1);
         let level = Level::Committed;
         let deadline = deadline_in(60);
-        let query =
-            OffsetQuery { position, level, deadline, search_until: deadline, may_store: true };
+        let query = OffsetQuery {
+            isolation: Isolation::Native,
+            position,
+            level,
+            deadline,
+            search_until: deadline,
+            may_store: true,
+        };
         async move { partition.find_offset(query, &mut Reservation::unshared()).await }
     });
     let hash = tokio::spawn({

@@ -5,6 +5,7 @@ use quipu_proto::peer::v1 as pb;
 use super::*;
 use crate::kit::network::{NetworkFaults, cluster_with_faults};
 use node_raft::peer::Peers;
+use node_replica::partition::Isolation;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_group_elects_a_leader_if_its_first_candidate_dies_after_the_votes() {
@@ -107,6 +108,7 @@ async fn a_waiting_fetch_returns_empty_when_its_leader_is_deposed() {
     let partition = wait_for_replica(leading, "t", 0).await;
     let group = partition.group();
     let query = FetchQuery {
+        isolation: Isolation::Native,
         offset: 1,
         bytes_max: 1 << 20,
         bytes_min: 1,

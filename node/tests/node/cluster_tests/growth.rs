@@ -5,7 +5,7 @@ use node_core::partition::CheckpointLimits;
 use quipu_proto::v1::admin_client::AdminClient;
 
 use super::*;
-use node_replica::partition::{ReadError, TrimError};
+use node_replica::partition::{Isolation, ReadError, TrimError};
 
 async fn add_partitions(node: &TestNode, partitions: u32) -> Result<v1::TopicInfo, v1::Error> {
     let admin = AdminClient::connect(format!("http://{}", node.address)).await;
@@ -75,6 +75,7 @@ async fn trim(nodes: &[TestNode], before: u64) -> Result<u64, TrimError> {
 async fn assert_out_of_range(node: &TestNode, offset: u64, log_start: u64) {
     let partition = wait_for_replica(node, "t", 0).await;
     let query = FetchQuery {
+        isolation: Isolation::Native,
         offset,
         bytes_max: 1 << 20,
         bytes_min: 0,

@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use super::*;
+use node_replica::partition::Isolation;
 
 /// Returns the output of `call` and the number of its wake-ups, including the one that completed
 /// it.
@@ -25,6 +26,7 @@ async fn an_idle_long_poll_is_woken_only_to_return() {
     append(&nodes, "t", 0, "first").await;
     let partition = wait_for_replica(leader(&nodes, "t", 0).await, "t", 0).await;
     let query = FetchQuery {
+        isolation: Isolation::Native,
         offset: 1,
         bytes_max: 1 << 20,
         bytes_min: 1,

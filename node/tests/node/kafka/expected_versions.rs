@@ -14,12 +14,12 @@ use crate::kit::kafka::Client;
 
 const INDEXED: &[(&str, &str)] = &[("keys", "indexed")];
 
-fn expecting(key: &'static str, versions: &[&'static str]) -> Record {
+pub(super) fn expecting(key: &'static str, versions: &[&'static str]) -> Record {
     let headers = versions.iter().map(|version| Header::new("quipu-expected-version", *version));
     Record { key: Some(key.into()), headers: headers.collect(), ..Record::default() }
 }
 
-async fn index_keys(client: &mut Client) -> i16 {
+pub(super) async fn index_keys(client: &mut Client) -> i16 {
     let config =
         AlterableConfig::default().with_name("keys".into()).with_value(Some("indexed".into()));
     let topic =

@@ -404,17 +404,3 @@ async fn a_full_table_is_reported_and_refuses_without_a_retry() {
     assert_eq!(error_of(&mut client, &request).await, 0);
     node.stop_and_close().await;
 }
-
-#[tokio::test]
-async fn a_transactional_producer_gets_an_error_that_ends_it() {
-    let (node, mut client) = node_with_topic().await;
-    let fatal = ResponseError::TransactionalIdAuthorizationFailed.code();
-    let find = FindCoordinatorRequest::default().with_key_type(1).with_key(text("payments"));
-    let found = client.call(2, &find).await;
-    assert_eq!(found.error_code, fatal);
-    assert!(found.error_message.unwrap().contains("does not support transactions"));
-    let id = Some(TransactionalId(text("payments")));
-    let init = InitProducerIdRequest::default().with_transactional_id(id);
-    assert_eq!(client.call(4, &init).await.error_code, fatal);
-    node.stop_and_close().await;
-}

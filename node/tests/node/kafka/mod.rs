@@ -13,4 +13,5 @@ mod produce_fetch;
 mod protocol;
 mod reads;
 mod tools;
+mod transactions;
 mod validation;

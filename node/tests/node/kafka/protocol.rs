@@ -118,6 +118,9 @@ async fn check_api(client: &mut Client, api: i16, version: i16) {
         key @ (ApiKey::CreatePartitions | ApiKey::DeleteRecords | ApiKey::OffsetDelete) => {
             crate::kafka::partitions::check_api(client, key, version).await;
         }
+        key if super::transactions::CHECKED_APIS.contains(&key) => {
+            super::transactions::check_api(client, key, version).await
+        }
         key if crate::kafka::tools::CHECKED_APIS.contains(&key) => {
             crate::kafka::tools::check_api(client, key, version).await
         }

@@ -181,10 +181,7 @@ impl ClassicCommand {
             }
             ClassicCommand::Commit(CommitAsClassic { commit, committer }) => {
                 writer.u8(KIND_COMMIT);
-                committer.member.write(writer);
-                writer
-                    .option(committer.instance.as_ref(), |writer, instance| instance.write(writer));
-                writer.u32(committer.generation.0);
+                committer.write(writer);
                 commit.write_body(None, writer);
             }
         }
@@ -215,16 +212,28 @@ impl ClassicCommand {
                 generation: ClassicGeneration(reader.u32()?),
             }),
             KIND_COMMIT => {
-                let committer = ClassicCommitter {
-                    member: MemberId::read(reader)?,
-                    instance: reader.option(InstanceId::read)?,
-                    generation: ClassicGeneration(reader.u32()?),
-                };
+                let committer = ClassicCommitter::read(reader)?;
                 let commit = CommitOffsets::read(reader, false)?;
                 ClassicCommand::Commit(CommitAsClassic { commit, committer })
             }
             _ => return Ok(None),
         }))
+    }
+}
+
+impl ClassicCommitter {
+    pub(in crate::groups) fn write(&self, writer: &mut Writer) {
+        self.member.write(writer);
+        writer.option(self.instance.as_ref(), |writer, instance| instance.write(writer));
+        writer.u32(self.generation.0);
+    }
+
+    pub(in crate::groups) fn read(reader: &mut Reader) -> Result<ClassicCommitter, DecodeError> {
+        Ok(ClassicCommitter {
+            member: MemberId::read(reader)?,
+            instance: reader.option(InstanceId::read)?,
+            generation: ClassicGeneration(reader.u32()?),
+        })
     }
 }
 

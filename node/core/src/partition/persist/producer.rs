@@ -12,6 +12,8 @@ use crate::partition::producers::{AcceptedBatch, Producer};
 use crate::time::EntryTime;
 
 const PRODUCER_VERSION: u8 = 1;
+/// Adds the number of the next transaction, and allows a row without batches.
+const TRANSACTIONAL_VERSION: u8 = 2;
 
 /// A remembered producer, as shown to admin tools.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,31 +42,35 @@ impl ProducerSummary {
 /// Every append of a producer rewrites its row, so the row is kept small: sequences are derived
 /// from the first, and counts and gaps use only as many bytes as the largest needs.
 pub(super) fn encode_producer(id: ProducerId, producer: &Producer) -> Bytes {
-    let oldest = producer.batches.front().expect("a producer is made with its first batch");
+    let oldest = producer.batches.front();
+    let is_transactional = oldest.is_none() || producer.transaction_next > 0;
     let steps = steps_of(&producer.batches);
     let largest = steps.iter().map(|step| step.gap.max(u64::from(step.records))).max();
     let width = Width::of(largest.unwrap_or(0));
 
     let mut writer = Writer::with_capacity(42 + steps.len() * 16);
-    writer.u8(PRODUCER_VERSION);
+    writer.u8(if is_transactional { TRANSACTIONAL_VERSION } else { PRODUCER_VERSION });
     id.write(&mut writer);
     producer.epoch.write(&mut writer);
     writer.u64(producer.last_use.0);
     writer.u64(producer.epoch_records);
-    writer.u32(oldest.sequence_first);
-    writer.u64(oldest.base_offset);
+    writer.u32(oldest.map_or(0, |oldest| oldest.sequence_first));
+    writer.u64(oldest.map_or(0, |oldest| oldest.base_offset));
     writer.u8(width.number());
     writer.count(steps.len());
     for step in steps {
         width.write(u64::from(step.records), &mut writer);
         width.write(step.gap, &mut writer);
     }
+    if is_transactional {
+        writer.u64(producer.transaction_next);
+    }
     writer.finish()
 }
 
 pub(super) fn decode_producer(row: Bytes) -> Result<(ProducerId, Producer), DecodeError> {
     let mut reader = Reader::new("producer row", row);
-    reader.version(PRODUCER_VERSION)?;
+    let is_transactional = reader.version_up_to(TRANSACTIONAL_VERSION)? > PRODUCER_VERSION;
     let id = ProducerId::read(&mut reader)?;
     let epoch = ProducerEpoch::read(&mut reader)?;
     let last_use = EntryTime(reader.u64()?);
@@ -75,7 +81,7 @@ pub(super) fn decode_producer(row: Bytes) -> Result<(ProducerId, Producer), Deco
     let count = reader.count(PRODUCER_BATCHES_REMEMBERED, 4)?;
     let mut batches = VecDeque::with_capacity(count);
     let mut records_remembered = 0;
-    if count == 0 || sequence > SEQUENCE_MAX {
+    if count == 0 && !is_transactional || sequence > SEQUENCE_MAX {
         return Err(reader.invalid("no batch, or a sequence over 2^31-1"));
     }
     for _ in 0..count {
@@ -100,8 +106,9 @@ pub(super) fn decode_producer(row: Bytes) -> Result<(ProducerId, Producer), Deco
     if !(records_remembered..=OFFSET_MAX).contains(&epoch_records) {
         return Err(reader.invalid("its count of records can't be right"));
     }
+    let transaction_next = if is_transactional { reader.u64()? } else { 0 };
     reader.finish()?;
-    Ok((id, Producer { epoch, last_use, epoch_records, batches }))
+    Ok((id, Producer { epoch, last_use, epoch_records, batches, transaction_next }))
 }
 
 /// One remembered batch, delta-encoded against the previous one.

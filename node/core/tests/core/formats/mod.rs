@@ -11,6 +11,7 @@ mod files;
 mod groups;
 mod keys;
 mod settings;
+mod transactions;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -23,6 +23,7 @@ fn batch(ids: &[usize], sequence: Option<u32>) -> AppendBatch {
     let keys =
         BatchKeys { records: vec![Some(KeyHash::of(b"")); ids.len()], ..BatchKeys::default() };
     AppendBatch {
+        step: None,
         on_disk: false,
         expect_end_offset: None,
         bytes: builder.build(sequence.map(identity)).unwrap(),

@@ -67,6 +67,28 @@ pub(super) fn example(key: ApiKey, version: i16) -> Bytes {
             let request = m::DescribeTopicPartitionsRequest::default().with_topics(two(|_| {}));
             encoded(&request.with_cursor(Some(Default::default())), version)
         }
+        ApiKey::AddPartitionsToTxn => example!(
+            AddPartitionsToTxnRequest,
+            v3_and_below_topics: m::add_partitions_to_txn_request::AddPartitionsToTxnTopic,
+            |topic| (topic.name, topic.partitions) = (name(), vec![0, 1])
+        ),
+        ApiKey::TxnOffsetCommit => example!(
+            TxnOffsetCommitRequest,
+            topics: m::txn_offset_commit_request::TxnOffsetCommitRequestTopic,
+            |topic| (topic.name, topic.partitions) = (name(), two(|_| {}))
+        ),
+        ApiKey::WriteTxnMarkers => example!(
+            WriteTxnMarkersRequest,
+            markers: m::write_txn_markers_request::WritableTxnMarker,
+            |marker| marker.topics = two(|_| {})
+        ),
+        ApiKey::DescribeTransactions => example!(
+            DescribeTransactionsRequest,
+            transactional_ids: TransactionalId,
+            |id| id.0 = text("id")
+        ),
+        ApiKey::AddOffsetsToTxn => encoded(&m::AddOffsetsToTxnRequest::default(), version),
+        ApiKey::EndTxn => encoded(&m::EndTxnRequest::default(), version),
         other => access::example(other, version),
     }
 }

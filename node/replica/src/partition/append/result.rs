@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use node_core::cause::Cause;
 use node_core::partition::{BatchOutcome, Repeats};
+use node_core::transactions::Owner;
 
 use node_raft::{RaftGroupError, ReplicaAddr};
 
@@ -55,6 +56,16 @@ pub enum AppendError {
     UnknownProducer,
     #[error("the batch is malformed")]
     Malformed,
+    #[error("{0} has locked a key or event id")]
+    LockedBy(Owner),
+    #[error("a transaction has just locked a key or event id")]
+    Locked,
+    #[error("{0} has locked a key or event id, and may be waiting for this transaction")]
+    MustAbort(Owner),
+    #[error("the batch's transaction has ended")]
+    TransactionEnded,
+    #[error("the open transactions are too many, or have locked too many keys and event ids")]
+    TooManyLocks,
     #[error("this replica has stopped: {0}")]
     Stopped(#[source] Cause),
 }
@@ -105,6 +116,9 @@ pub(super) fn append_result(
             Err(AppendError::OutOfOrder { sequence_expected })
         }
         BatchOutcome::UnknownProducer => Err(AppendError::UnknownProducer),
+        BatchOutcome::Locked => Err(AppendError::Locked),
+        BatchOutcome::TransactionEnded => Err(AppendError::TransactionEnded),
+        BatchOutcome::TooManyLocks => Err(AppendError::TooManyLocks),
         BatchOutcome::Malformed => Err(AppendError::Malformed),
     }
 }

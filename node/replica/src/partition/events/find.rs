@@ -74,7 +74,10 @@ impl Partition {
         let early = zoo::is(Bug::SearchBeforeBarrier).then(|| self.view());
         self.barrier(query.level, query.deadline).await?;
         let index = &self.shared.events;
-        let high_watermark = early.unwrap_or_else(|| self.view()).high_watermark;
+        let view = early.unwrap_or_else(|| self.view());
+        let high_watermark =
+            if query.level == Level::Committed { view.stable_offset } else { view.high_watermark };
+        self.wait_until_stable(high_watermark, query.deadline).await?;
         let mut end = index.end.subscribe();
         if *end.borrow() < high_watermark && Instant::now() < query.wait_until {
             index.demand.send_modify(|demand| demand.end = demand.end.max(high_watermark));

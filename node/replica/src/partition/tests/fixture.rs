@@ -21,6 +21,7 @@ use uuid::Uuid;
 use super::model::Model;
 use super::*;
 use crate::liveness::{Liveness, LivenessParts};
+use crate::partition::Isolation;
 
 pub(super) const GROUP: GroupId = GroupId(1_000);
 const REPLICA: ReplicaId = ReplicaId(1);
@@ -197,5 +198,13 @@ pub(super) fn deadline() -> Instant {
 /// A linearizable fetch that does not wait for records.
 pub(super) fn query(offset: u64, bytes_max: usize) -> FetchQuery {
     let (wait_until, level) = (Instant::now(), Level::Linearizable);
-    FetchQuery { offset, bytes_max, bytes_min: 0, wait_until, level, deadline: deadline() }
+    FetchQuery {
+        isolation: Isolation::Native,
+        offset,
+        bytes_max,
+        bytes_min: 0,
+        wait_until,
+        level,
+        deadline: deadline(),
+    }
 }

@@ -4,10 +4,18 @@ use super::super::fetch::TermEnd;
 use super::super::time_search::TimedRecord;
 use super::model::Stored;
 use super::*;
+use crate::partition::Isolation;
 
 pub(super) fn search(position: OffsetPosition) -> OffsetQuery {
     let (deadline, level) = (deadline(), Level::Linearizable);
-    OffsetQuery { position, level, deadline, search_until: deadline, may_store: true }
+    OffsetQuery {
+        isolation: Isolation::Native,
+        position,
+        level,
+        deadline,
+        search_until: deadline,
+        may_store: true,
+    }
 }
 
 /// Searches without time to spare, and repeats the search until it is finished. Returns the result

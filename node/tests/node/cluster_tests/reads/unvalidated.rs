@@ -5,7 +5,7 @@ use quipu_cel::Filter;
 
 use super::super::*;
 use node_replica::partition::{
-    BatchReadError, OffsetPosition, OffsetQuery, ReadError, Reservation,
+    BatchReadError, Isolation, OffsetPosition, OffsetQuery, ReadError, Reservation,
 };
 use node_storage::{Durability, Engine as _, WriteBatch};
 
@@ -48,7 +48,14 @@ async fn search(partition: &Partition, position: OffsetPosition) -> Option<(u64,
         let level = Level::Committed;
         let deadline = deadline_in(9);
         let search_until = Instant::now();
-        let query = OffsetQuery { position, level, deadline, search_until, may_store: true };
+        let query = OffsetQuery {
+            isolation: Isolation::Native,
+            position,
+            level,
+            deadline,
+            search_until,
+            may_store: true,
+        };
         match partition.find_offset(query, &mut Reservation::unshared()).await {
             Err(ReadError::Fault(BatchReadError::SearchUnfinished { .. })) => {}
             found => {
@@ -68,8 +75,15 @@ async fn select(
     let level = Level::Committed;
     let wait_until = Instant::now();
     let deadline = deadline_in(9);
-    let query =
-        FetchQuery { offset, bytes_max: 1 << 20, bytes_min: 0, wait_until, level, deadline };
+    let query = FetchQuery {
+        isolation: Isolation::Native,
+        offset,
+        bytes_max: 1 << 20,
+        bytes_min: 0,
+        wait_until,
+        level,
+        deadline,
+    };
     let filter = Filter::new(filter).unwrap();
     let read = partition.select(query, &filter, 0, &mut Reservation::unshared()).await?;
     Ok((
@@ -122,7 +136,14 @@ async fn what_a_search_has_read_is_stored_if_the_level_allows_it_and_is_not_read
         let position = OffsetPosition::EventTime(9);
         let level = Level::Committed;
         let deadline = deadline_in(9);
-        let query = OffsetQuery { position, level, deadline, search_until, may_store };
+        let query = OffsetQuery {
+            isolation: Isolation::Native,
+            position,
+            level,
+            deadline,
+            search_until,
+            may_store,
+        };
         let found = partition.find_offset(query, &mut Reservation::unshared()).await;
         assert_eq!(found.unwrap().record, None);
     };

@@ -1,0 +1,309 @@
+//! A partition as a participant of transactions: applies their batches and markers.
+//!
+//! Invariant: a producer has at most one open transaction here, and its transactions open in the
+//! order of their ranks. Kafka's consumers rely on it to tell aborted batches from committed ones.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::batch::EntryChanges;
+use super::batch_facts::{BatchFacts, batch_facts};
+use super::{
+    AppendBatch, BatchOutcome, IdRow, Intent, IntentChange, KeyTable, Loaded, OpenTransactions,
+    PartitionState, Repeats, SeenId,
+};
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::ids::ProducerId;
+use crate::transactions::{Decision, Transaction};
+use crate::zoo::{self, Bug};
+
+const ABORTED_VERSION: u8 = 1;
+
+/// The part that a batch has in a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransactionStep {
+    pub transaction: Transaction,
+    /// Set if the batch is the control batch that ends the transaction.
+    pub marker: Option<Decision>,
+}
+
+/// An aborted transaction that has records here. Stored under its marker's offset.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Aborted {
+    pub producer: ProducerId,
+    /// From its first record to its marker.
+    pub offsets: Range<u64>,
+    /// The stable offset after the marker. No transaction that is aborted later begins below it.
+    pub stable_offset: u64,
+}
+
+/// A partition's replicated state of transactions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Transactions {
+    pub(super) open: OpenTransactions,
+    pub(super) intent_count: u64,
+    /// The offset of the last abort marker; 0 if there is none.
+    pub(super) aborted_end: u64,
+}
+
+impl PartitionState {
+    /// The first offset of the oldest open transaction, or else the end. On a replica that has just
+    /// started from a checkpoint it can be below the log start.
+    #[must_use]
+    pub fn stable_offset(&self) -> u64 {
+        let oldest = self.transactions.open.oldest().filter(|_| !zoo::is(Bug::StableIsEnd));
+        oldest.and_then(|oldest| oldest.base_offset).unwrap_or(self.next_offset)
+    }
+
+    /// No record from this offset on is aborted so far.
+    #[must_use]
+    pub fn aborted_end(&self) -> u64 {
+        self.transactions.aborted_end
+    }
+
+    #[must_use]
+    pub fn has_had_transactions(&self) -> bool {
+        self.transactions.intent_count > 0
+    }
+
+    #[must_use]
+    pub fn open_transactions(&self) -> &OpenTransactions {
+        &self.transactions.open
+    }
+
+    /// Restores the rows of intents. Those of one transaction must be in order.
+    pub fn restore_intents(&mut self, rows: Vec<Bytes>) -> Result<(), DecodeError> {
+        for row in rows {
+            self.transactions.open.add(Arc::new(Intent::decode(row)?));
+        }
+        Ok(())
+    }
+
+    pub(super) fn apply_step(
+        &mut self,
+        step: &TransactionStep,
+        batch: &AppendBatch,
+        changes: &mut EntryChanges,
+    ) -> BatchOutcome {
+        let TransactionStep { transaction, marker } = step;
+        let ignores_name =
+            zoo::is(if marker.is_some() { Bug::MarkerUnnamed } else { Bug::BatchAfterMarker });
+        if self.producers.has_ended(transaction) && !ignores_name {
+            return BatchOutcome::TransactionEnded;
+        }
+        if self.transactions.open.blocker_of(batch).is_some() {
+            return BatchOutcome::Locked;
+        }
+        match marker {
+            Some(decision) => self.apply_marker(transaction, *decision, batch, changes),
+            None => self.prepare(transaction, batch, changes).unwrap_or(BatchOutcome::Malformed),
+        }
+    }
+
+    /// Checks and appends a batch of a transaction; `None` if it is malformed.
+    fn prepare(
+        &mut self,
+        transaction: &Transaction,
+        batch: &AppendBatch,
+        changes: &mut EntryChanges,
+    ) -> Option<BatchOutcome> {
+        let is_atomic = transaction.id.is_none();
+        let open = &self.transactions.open;
+        // An atomic append has one batch for each partition, so its name identifies a retry.
+        if let Some(first) = open.of(transaction.session.producer).filter(|_| is_atomic) {
+            return Some(BatchOutcome::Duplicate { base_offset: first.base_offset });
+        }
+        let has_room = open.has_room_for(transaction, batch);
+        let facts = if is_atomic && batch.bytes.is_empty() {
+            BatchFacts { record_count: 0, timestamp_max: i64::MIN, identity: None }
+        } else {
+            let facts = batch_facts(&batch.bytes, batch.any_sequence)?;
+            BatchFacts { identity: facts.identity.filter(|_| !is_atomic), ..facts }
+        };
+        let own = self.with_own_writes(batch, &changes.loaded);
+        let repeats = self.repeats_of(batch, facts, self.time_last, &own)?;
+        if is_atomic && !repeats.indexes.is_empty() {
+            return Some(BatchOutcome::Repeated(repeats));
+        }
+        if let Some(outcome) = self.rejection(batch, facts, &repeats, &own) {
+            return Some(outcome);
+        }
+        if !has_room {
+            return Some(BatchOutcome::TooManyLocks);
+        }
+        self.record_sequence(batch, facts, changes);
+        self.producers.advance(transaction.session, transaction.number, self.time_last);
+        changes.producers.insert(transaction.session.producer);
+        let base_offset = self.next_offset;
+        if !repeats.are_all() {
+            self.add_intent(transaction, batch, &repeats, own.keys, changes);
+            if facts.record_count > 0 {
+                self.take_offsets(batch, facts, &repeats);
+            }
+        }
+        Some(BatchOutcome::accepted(base_offset, repeats))
+    }
+
+    /// The rows of a batch's keys and ids, with the earlier batches of its transaction.
+    fn with_own_writes(&self, batch: &AppendBatch, committed: &Loaded) -> Loaded {
+        let open = &self.transactions.open;
+        let mut own = Loaded::default();
+        own.keys.extend(batch.named_keys().filter_map(|key| {
+            let written = open.keys.get(&key).and_then(|intent| intent.heads.get(key));
+            Some((key, written.or_else(|| committed.keys.get(key))?))
+        }));
+        own.ids.extend(batch.named_ids().filter_map(|id| {
+            let written =
+                open.ids.get(&id).map(|&(_, offset)| SeenId { offset, time: self.time_last });
+            Some((id, written.or_else(|| committed.ids.get(&id).copied())?))
+        }));
+        own
+    }
+
+    fn add_intent(
+        &mut self,
+        transaction: &Transaction,
+        batch: &AppendBatch,
+        repeats: &Repeats,
+        mut heads: KeyTable,
+        changes: &mut EntryChanges,
+    ) {
+        let (base_offset, time) = (self.next_offset, self.time_last);
+        let has_records = !batch.bytes.is_empty();
+        let ids = batch.ids.as_ref().filter(|_| has_records);
+        let mut intent = Intent {
+            number: self.transactions.intent_count,
+            transaction: transaction.clone(),
+            time,
+            base_offset: has_records.then_some(base_offset),
+            heads: KeyTable::default(),
+            new_key_count: 0,
+            expected: Vec::new(),
+            ids: ids.map(|ids| IdRow::of_new(ids, repeats, base_offset, time)),
+        };
+        let disk = self.disk.as_mut().filter(|disk| disk.keys_end == base_offset);
+        if let Some((keys, disk)) = batch.keys.as_ref().zip(disk) {
+            for key in repeats.new_of(&keys.records) {
+                let previous = key.map(|key| heads.count(key, disk.keys_end));
+                intent.new_key_count += u64::from(previous.is_some_and(|it| it.record.is_none()));
+                changes.back_pointer.push(previous);
+                disk.keys_end += 1;
+            }
+            intent.heads = heads.changed_since(base_offset);
+            if !zoo::is(Bug::ExpectedKeyNotHeld) {
+                let expected = keys.expected.iter().map(|expected| expected.key);
+                intent.expected = expected.filter(|key| intent.heads.get(*key).is_none()).collect();
+            }
+        }
+        if intent.lock_count() > 0 || !self.transactions.open.contains(transaction) {
+            let intent = Arc::new(intent);
+            self.transactions.intent_count += 1;
+            self.transactions.open.add(intent.clone());
+            changes.intents.push(IntentChange::Added(intent));
+        }
+    }
+
+    /// Ends a transaction. The marker takes an offset only if the transaction has records here.
+    fn apply_marker(
+        &mut self,
+        transaction: &Transaction,
+        decision: Decision,
+        marker: &AppendBatch,
+        changes: &mut EntryChanges,
+    ) -> BatchOutcome {
+        let producer = transaction.session.producer;
+        self.producers.advance(
+            transaction.session,
+            transaction.number.saturating_add(1),
+            self.time_last,
+        );
+        changes.producers.insert(producer);
+        let intents = self.transactions.open.remove(producer);
+        let numbers = intents.iter().map(|intent| intent.number).collect();
+        changes.intents.push(IntentChange::Ended(producer, numbers));
+        let Some(offset_first) = intents.first().and_then(|first| first.base_offset) else {
+            return BatchOutcome::TransactionEnded;
+        };
+        let base_offset = self.next_offset;
+        if marker.keys.is_some() && !self.is_key_index_behind() {
+            self.count_keys(base_offset, [None].iter(), changes);
+        }
+        let facts = BatchFacts { record_count: 1, timestamp_max: i64::MIN, identity: None };
+        self.take_offsets(marker, facts, &Repeats::default());
+        if decision == Decision::Commit || zoo::is(Bug::AbortedIdKept) {
+            for ids in intents.iter().filter_map(|intent| intent.ids.as_ref()) {
+                changes.loaded.ids.extend(ids.seen());
+                changes.id_rows.push(ids.clone());
+            }
+        }
+        match decision {
+            Decision::Commit => self.commit_heads(&intents, changes),
+            Decision::Abort => {
+                let (offsets, stable_offset) = (offset_first..base_offset, self.stable_offset());
+                self.transactions.aborted_end = base_offset;
+                changes.aborted.push(Aborted { producer, offsets, stable_offset });
+            }
+        }
+        BatchOutcome::Appended { base_offset }
+    }
+
+    /// A checkpoint's pages may bring a new replica these heads early, as their offsets are below
+    /// it. That does no harm: the keys are locked there, and this overwrites their heads.
+    fn commit_heads(&mut self, intents: &[Arc<Intent>], changes: &mut EntryChanges) {
+        let Some(disk) = &mut self.disk else { return };
+        let mut heads = KeyTable::default();
+        for intent in intents {
+            heads.extend(intent.heads.iter());
+            disk.key_count += intent.new_key_count;
+        }
+        for key in heads.keys() {
+            changes.save_replaced(key, disk.checkpoint_keys_end);
+        }
+        changes.loaded.keys.extend(heads.iter());
+        changes.keys.absorb(heads);
+    }
+}
+
+impl TransactionStep {
+    pub(super) fn encoded_bytes(&self) -> usize {
+        self.transaction.encoded_bytes() + 1 + usize::from(self.marker.is_some())
+    }
+
+    pub(super) fn write(&self, writer: &mut Writer) {
+        self.transaction.write(writer);
+        writer.option(self.marker, |writer, decision| decision.write(writer));
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<TransactionStep, DecodeError> {
+        Ok(TransactionStep {
+            transaction: Transaction::read(reader)?,
+            marker: reader.option(Decision::read)?,
+        })
+    }
+}
+
+impl Aborted {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut writer = Writer::with_capacity(33);
+        writer.u8(ABORTED_VERSION);
+        self.producer.write(&mut writer);
+        writer.u64(self.offsets.start);
+        writer.u64(self.offsets.end);
+        writer.u64(self.stable_offset);
+        writer.finish()
+    }
+
+    pub fn decode(bytes: Bytes) -> Result<Aborted, DecodeError> {
+        let mut reader = Reader::new("aborted transaction", bytes);
+        reader.version(ABORTED_VERSION)?;
+        let aborted = Aborted {
+            producer: ProducerId::read(&mut reader)?,
+            offsets: reader.u64()?..reader.u64()?,
+            stable_offset: reader.u64()?,
+        };
+        reader.finish().map(|()| aborted)
+    }
+}

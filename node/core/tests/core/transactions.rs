@@ -1,0 +1,133 @@
+//! The rules of transactions that simulated runs are too short or too small to reach.
+
+use node_core::groups::{GroupCommand, GroupOutcome, GroupTable};
+use node_core::ids::{GroupId, ProducerId};
+use node_core::limits::PRODUCERS_MAX;
+use node_core::partition::{
+    Append, AppendBatch, BatchOutcome, CheckpointLimits, PartitionState, TransactionStep,
+};
+use node_core::position::RaftPosition;
+use node_core::time::EntryTime;
+use node_core::transactions::{
+    Action, AtomicCommit, Command, Decision, KafkaAction, Outcome, Refusal, Session, Transaction,
+};
+use quipu_batch::{BatchBuilder, Compression, Record, transactional};
+
+fn after(applied: Option<RaftPosition>) -> RaftPosition {
+    RaftPosition { term: 1, index: applied.map_or(0, |at| at.index + 1) }
+}
+
+pub(crate) fn session(producer: u64, epoch: u16) -> Session {
+    Session::new(producer, epoch).unwrap()
+}
+
+pub(crate) fn attempt(producer: u64, number: u64) -> Transaction {
+    Transaction { id: None, session: session(producer, 0), number }
+}
+
+pub(crate) fn kafka(action: KafkaAction, spare: u64) -> Command {
+    Command::Kafka { id: "p".parse().unwrap(), action, spare: Some(ProducerId(spare)) }
+}
+
+pub(crate) fn resolve(
+    transaction: Transaction,
+    participants: &[GroupId],
+    horizon: Option<u64>,
+) -> Command {
+    let commit = horizon.map(|horizon| AtomicCommit { offsets: vec![4], horizon });
+    Command::Named(transaction, Action::Resolve { participants: participants.to_vec(), commit })
+}
+
+pub(crate) fn step(transaction: Transaction, marker: Option<Decision>) -> AppendBatch {
+    let mut builder = BatchBuilder::new(Compression::None, 100);
+    builder.push(&Record::default()).unwrap();
+    let producer = transaction.session.producer.0;
+    let bytes = match marker {
+        Some(decision) => transactional::marker(producer, 0, decision == Decision::Commit, 0),
+        None => transactional::first_batch(&builder.build(None).unwrap(), producer, 0),
+    };
+    AppendBatch {
+        step: Some(Box::new(TransactionStep { transaction, marker })),
+        ..AppendBatch::plain(bytes)
+    }
+}
+
+fn execute(table: &mut GroupTable, command: Command) -> Result<Outcome, Refusal> {
+    let entry = GroupCommand::Transactions { commands: vec![command], time: EntryTime(1) };
+    let GroupOutcome::Transactions(results) = table.apply(after(table.applied()), &entry) else {
+        panic!("another kind of outcome")
+    };
+    Outcome::decode(Outcome::encode(&results[0])).unwrap()
+}
+
+fn append(state: &mut PartitionState, batch: AppendBatch) -> BatchOutcome {
+    let append = Append { time: EntryTime(1), batches: vec![batch] };
+    state.apply_append(after(state.applied()), &append).outcomes.remove(0)
+}
+
+#[test]
+fn the_last_epoch_is_followed_by_a_new_producer_id_also_for_a_retry() {
+    let table = &mut GroupTable::default();
+    execute(table, kafka(KafkaAction::Init { timeout_ms: 1, own: None }, 1)).unwrap();
+    let end = |epoch| KafkaAction::End {
+        session: session(1, epoch),
+        decision: Decision::Abort,
+        raises_epoch: true,
+    };
+    for epoch in 0..32_766 {
+        assert_eq!(
+            execute(table, kafka(end(epoch), 9)),
+            Ok(Outcome::Session(session(1, epoch + 1)))
+        );
+    }
+    for spare in [2, 3] {
+        assert_eq!(execute(table, kafka(end(32_766), spare)), Ok(Outcome::Session(session(2, 0))));
+    }
+}
+
+#[test]
+fn a_running_producer_raises_its_epoch_once_and_never_fences_its_successor() {
+    let mut table = GroupTable::default();
+    let mut init = |epoch: Option<u16>| {
+        let own = epoch.map(|epoch| session(1, epoch));
+        execute(&mut table, kafka(KafkaAction::Init { timeout_ms: 1, own }, 1))
+    };
+    for (own, next) in [(None, 0), (Some(0), 1), (Some(0), 1), (None, 2)] {
+        assert_eq!(init(own), Ok(Outcome::Session(session(1, next))));
+    }
+    assert_eq!(init(Some(1)), Err(Refusal::Fenced));
+}
+
+#[test]
+fn an_aborted_attempt_does_not_commit_after_its_producer_is_forgotten() {
+    let table = &mut GroupTable::default();
+    for producer in 0..=PRODUCERS_MAX as u64 {
+        execute(table, resolve(attempt(producer, 0), &[], None)).unwrap();
+    }
+    let late = execute(table, resolve(attempt(0, 0), &[], Some(0)));
+    let Ok(Outcome::Aborted { number_next, horizon }) = late else { panic!("{late:?}") };
+    let next = execute(table, resolve(attempt(0, number_next), &[], Some(horizon)));
+    assert!(matches!(next, Ok(Outcome::Committed { is_retry: false, .. })), "{next:?}");
+}
+
+#[test]
+fn a_batch_or_marker_of_another_transaction_leaves_the_open_one_alone() {
+    let state = &mut PartitionState::new(CheckpointLimits::default());
+    let (commit, ended) = (Some(Decision::Commit), BatchOutcome::TransactionEnded);
+    for (number, marker, outcome) in [
+        (0, commit, ended.clone()),
+        (0, None, ended.clone()),
+        (1, None, BatchOutcome::Appended { base_offset: 0 }),
+        (1, None, BatchOutcome::Duplicate { base_offset: Some(0) }),
+        (0, commit, ended),
+        (2, None, BatchOutcome::Locked),
+        (2, commit, BatchOutcome::Locked),
+    ] {
+        assert_eq!(append(state, step(attempt(0, number), marker)), outcome);
+        assert_eq!(state.stable_offset(), 0);
+    }
+    for producer in 1..=PRODUCERS_MAX as u64 {
+        append(state, step(attempt(producer, 0), commit));
+    }
+    assert_eq!(state.producer_ids().next(), Some(ProducerId(0)), "it is not evicted");
+}

@@ -1,0 +1,114 @@
+//! Writes a transaction's marker, and lets appends and reads wait for one.
+
+use node_core::partition::{
+    AppendBatch, BatchIds, BatchKeys, KeyHash, OpenTransactions, TransactionStep,
+};
+use node_core::transactions::{Decision, Session, Transaction};
+use parking_lot::MutexGuard;
+use tokio::time::{Instant, timeout_at};
+
+use super::{AppendError, NewAppend, Partition, ReadError};
+use node_runtime::limits;
+
+impl Partition {
+    /// The open transactions as of the current view. Don't take a view while holding this.
+    pub fn open_transactions(&self) -> MutexGuard<'_, OpenTransactions> {
+        self.shared.open.lock()
+    }
+
+    /// Idempotent.
+    pub(crate) async fn write_marker(
+        &self,
+        transaction: Transaction,
+        decision: Decision,
+        deadline: Instant,
+    ) -> Result<(), AppendError> {
+        let Session { producer, epoch } = transaction.session;
+        let now_ms = self.context.clock.now_ms().try_into().unwrap_or(i64::MAX);
+        let batch = quipu_batch::transactional::marker(
+            producer.0,
+            epoch.0,
+            decision == Decision::Commit,
+            now_ms,
+        );
+        // Like the topic's other batches, so that it can share their entry.
+        let keys = self.config.borrow().keys_indexed.then(BatchKeys::default);
+        let ids = self.config.borrow().events.ids_unique.then(BatchIds::default);
+        let on_disk = keys.is_some() || ids.is_some();
+        let step = Some(Box::new(TransactionStep { transaction, marker: Some(decision) }));
+        let marker = NewAppend { keys, ids, on_disk, step, ..NewAppend::plain(batch, deadline) };
+        match self.enqueue(marker).await?.answer().await {
+            Ok(_) | Err(AppendError::TransactionEnded) => Ok(()),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Keeps a batch that apply would refuse out of the queue, which the marker needs.
+    pub(super) async fn wait_for_locks(
+        &self,
+        batch: &AppendBatch,
+        waits_for_others: bool,
+        deadline: Instant,
+    ) -> Result<(), AppendError> {
+        let own = batch.step.as_ref().map(|step| &step.transaction);
+        let deadline = deadline.min(Instant::now() + limits::LOCK_WAIT);
+        loop {
+            let holder = self.open_transactions().blocker_of(batch).cloned();
+            let Some(holder) = holder else { return Ok(()) };
+            let waits = waits_for_others
+                || own.is_some_and(|own| own.session.producer == holder.session.producer);
+            if waits && Box::pin(self.ends_by(&holder, deadline)).await {
+                continue;
+            }
+            // In any cycle of waiting transactions, one waits for a lower producer id.
+            let gives_way = own.is_some_and(|own| {
+                own.id.is_some()
+                    && holder.id.is_some()
+                    && holder.session.producer < own.session.producer
+            });
+            return Err(if gives_way {
+                AppendError::MustAbort(holder.owner())
+            } else {
+                AppendError::LockedBy(holder.owner())
+            });
+        }
+    }
+
+    /// Waits for the transaction that has locked a key: its commit may be acknowledged already.
+    pub(super) async fn wait_for_key(
+        &self,
+        key: KeyHash,
+        deadline: Instant,
+    ) -> Result<(), ReadError> {
+        let holder = self.open_transactions().holder_of(key).cloned();
+        match holder {
+            Some(holder) if !self.ends_by(&holder, deadline).await => {
+                Err(ReadError::TransactionOpen(holder.owner()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Waits until no record below `offset` is in an open transaction.
+    pub(super) async fn wait_until_stable(
+        &self,
+        offset: u64,
+        deadline: Instant,
+    ) -> Result<(), ReadError> {
+        let mut views = self.shared.view.subscribe();
+        let is_stable =
+            timeout_at(deadline, views.wait_for(|view| view.stable_offset >= offset)).await.is_ok();
+        match self.open_transactions().oldest() {
+            Some(oldest) if !is_stable => {
+                Err(ReadError::TransactionOpen(oldest.transaction.owner()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    async fn ends_by(&self, transaction: &Transaction, deadline: Instant) -> bool {
+        let mut views = self.shared.view.subscribe();
+        let ended = views.wait_for(|_| !self.open_transactions().contains(transaction));
+        timeout_at(deadline, ended).await.is_ok()
+    }
+}

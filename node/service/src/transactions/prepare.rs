@@ -1,0 +1,95 @@
+//! The first phase of an atomic append: a participant's leader checks, locks and logs its share.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use node_core::groups::{GroupCommand, GroupOutcome};
+use node_core::ids::GroupId;
+use node_core::transactions::{Session, Transaction};
+use quipu_proto::peer::v1::prepare_request::Share;
+use quipu_proto::peer::v1::{PreparePart, PrepareRequest, PrepareResponse};
+use quipu_proto::v1::{self, ErrorCode};
+use tokio::time::Instant;
+
+use super::{Scope, check_level};
+use crate::append::{Append, AppendRequest, Appended};
+use crate::error::{ApiError, Detail};
+use crate::groups::coordinator::{group_error, of_outcome};
+use crate::{ApiResult, KeyVersion, names};
+use node_replica::cluster_node::ClusterNode;
+use node_runtime::limits;
+
+/// Prepares a share on its participant's leader, on this node or another.
+pub(super) async fn prepare(
+    node: &Arc<ClusterNode>,
+    participant: GroupId,
+    share: Share,
+) -> ApiResult<PrepareResponse> {
+    let no_leader = || ApiError::not_leader("a partition or group of the append", None);
+    let (leader, _) = node.live_leader_of(participant).ok_or_else(no_leader)?;
+    if leader.node == node.me() {
+        return prepare_here(node, participant, share).await;
+    }
+    let request = PrepareRequest {
+        cluster_id: node.cluster_id().into(),
+        group: participant.0,
+        share: Some(share),
+    };
+    let link = node.peer(leader.node).ok_or_else(no_leader)?;
+    let response = link.prepare(request).await.map_err(|_| no_leader())?;
+    let Some(error) = response.error else { return Ok(response) };
+    let detail = |v1::KeyVersion { key, version }| Detail::KeyVersion { key, version };
+    Err(ApiError::new(error.code(), error.message)
+        .with(error.key_version.map_or(Detail::None, detail)))
+}
+
+/// Checks no permission.
+pub fn prepare_here(
+    node: &Arc<ClusterNode>,
+    participant: GroupId,
+    share: Share,
+) -> BoxFuture<'_, ApiResult<PrepareResponse>> {
+    Box::pin(async move {
+        check_level(node).await?;
+        let command = match share {
+            Share::Part(part) => return prepare_part(node, participant, part).await,
+            Share::Offsets(command) => GroupCommand::decode(command),
+        };
+        let Ok(GroupCommand::Stage(stage)) = command else { return Err(malformed()) };
+        let group = stage.commit.group.clone();
+        let deadline = Instant::now() + limits::TRANSACTION_CALL_WITHIN;
+        match node.stage_offsets(stage, deadline).await {
+            Ok(GroupOutcome::Committed) => Ok(PrepareResponse::default()),
+            Ok(refused) => Err(of_outcome(&group, &refused)),
+            Err(failure) => Err(group_error(node, &group, failure, deadline)),
+        }
+    })
+}
+
+async fn prepare_part(
+    node: &Arc<ClusterNode>,
+    participant: GroupId,
+    request: PreparePart,
+) -> ApiResult<PrepareResponse> {
+    let PreparePart { producer_id, producer_epoch, attempt, part, waits } = request;
+    let (session, part) =
+        Session::new(producer_id, producer_epoch).zip(part).ok_or_else(malformed)?;
+    let expected = |v1::KeyVersion { key, version }| KeyVersion { key, version };
+    let append = Append {
+        partition: names::partition(&part.topic, part.partition)?,
+        batch: part.batch,
+        expect_end_offset: None,
+        expect_versions: part.expect_versions.into_iter().map(expected).collect(),
+        within: limits::TRANSACTION_CALL_WITHIN,
+    };
+    let transaction = Transaction { id: None, session, number: attempt };
+    let request = AppendRequest::within(Scope::Atomic { transaction, participant, waits });
+    let pending = request.validate_and_enqueue(node.clone(), append, Instant::now(), None).await?;
+    let Appended { base_offset, repeats, .. } = pending.answer().await?;
+    let duplicates = repeats.indexes.iter().map(|index| repeats.offsets[*index as usize]).collect();
+    Ok(PrepareResponse { base_offset, duplicates, error: None })
+}
+
+fn malformed() -> ApiError {
+    ApiError::new(ErrorCode::InvalidArgument, "a share of an atomic append is malformed")
+}
