@@ -5,6 +5,8 @@ A driver has the calls of the blocking Python client, and returns plain dictiona
 - `read(topic)` returns a list, and `follow(topic, count)` the first events.
 - `consume(topic, count, then)` takes events in a group. At the last, its handler will "stop" or
   "fail"; with "dawdle" it takes 0.3 s for each.
+- `append_atomic(parts)` takes a list. `copy(topic, to, count)` copies events in a group, exactly
+  once, and its handler fails after the last.
 - `increment(topic, key)` appends the next number through a repository.
 """
 
@@ -60,6 +62,15 @@ class Blocking:
                 pass
         return taken
 
+    def _append_atomic(self, parts):
+        return self.client.append_atomic(*parts)
+
+    def _copy(self, topic, to, count, **options):
+        with suppress(HandlerError), quipu.Consumer(self.client, topic, **options) as events:
+            for event in islice(events, count):
+                self.client.append_atomic(copy_of(event, to), commit=events.current_commit())
+            raise HandlerError
+
     def _increment(self, topic, key):
         counters = self.module.Repository(self.client, topic, 0, lambda _, event: event.data)
         return counters.execute(key, lambda count: [quipu.NewEvent("counted", count + 1)])
@@ -85,6 +96,14 @@ class Asyncio(Blocking):
     async def _follow(self, topic, count, **options):
         events = self.client.follow(topic, **options)
         return [await anext(events) for _ in range(count)]
+
+    async def _copy(self, topic, to, count, **options):
+        with suppress(HandlerError):
+            async with quipu.aio.Consumer(self.client, topic, **options) as events:
+                for _ in range(count):
+                    copy = copy_of(await anext(events), to)
+                    await self.client.append_atomic(copy, commit=events.current_commit())
+                raise HandlerError
 
     async def _consume(self, topic, count, then, **options):
         taken = []
@@ -122,6 +141,10 @@ class TypeScript:
     def close(self):
         self.process.kill()
         self.process.communicate()
+
+
+def copy_of(event, topic):
+    return quipu.Part(topic, quipu.NewEvent("copied", event.data))
 
 
 def handle(taken, event, count, then):

@@ -10,7 +10,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import quipu
-from quipu import NewEvent
+from quipu import NewEvent, Part
 
 from cluster import AIRCRAFT, FLIGHT, LATE, until
 from drivers import Asyncio, Blocking, TypeScript
@@ -151,6 +151,38 @@ def test_an_append_whose_answer_is_lost_is_stored_once(cluster, connect, ids):
             connect([proxy], timeout=1).append(topic, NewEvent("t", 9))
     assert unknown.value.may_have_happened
     assert sorted(data(connect().read(topic))) == [0, 0, 1, 1, 2, 3, 4, 9]
+
+
+def test_an_atomic_append_is_stored_once_or_leaves_nothing_to_see(cluster, connect):
+    accounts, journal = cluster.topic(events="indexed"), cluster.topic(1, ids="unique")
+
+    def transfer(name, limits_version):
+        return [
+            Part(accounts, NewEvent("t", {name: 1}, id=accounts + name), key="ada"),
+            Part(journal, NewEvent("t", name, id="once"), key=b"\xff", expected_version=0),
+            Part(accounts, key="limits", expected_version=limits_version),
+        ]
+
+    client = connect()
+    with pytest.raises(quipu.ConflictError) as conflict:
+        client.append_atomic(transfer("refused", 1))
+    assert (conflict.value.key, conflict.value.version) == ("limits", 0)
+    assert cluster.call("GET", f"topics/{journal}/keys")["keys"] == []
+    with losing_answers(cluster) as proxy:
+        parts = connect([proxy, cluster.urls[1]]).append_atomic(transfer("done", 0))
+    assert [part["version"] for part in parts] == [None, 1, 0]
+    assert client.state(accounts, "ada") == {"state": {"done": 1}, "version": 1}
+    assert data(client.read(journal)) == data(client.read(journal, where="true")) == ["done"]
+    assert len(client.get(accounts + "done", topics=[accounts])) == 1
+    assert cluster.send("GET", "events", id=accounts + "refused", topics=accounts).status == 404
+
+
+def test_an_event_is_committed_with_its_results(cluster, connect):
+    source, copies, client = cluster.topic(1), cluster.topic(1), connect()
+    client.append_atomic([Part(source, numbers(5))])
+    for count in [2, 3]:
+        client.copy(source, copies, count, group=source)
+    assert data(client.read(copies)) == [0, 1, 2, 3, 4]
 
 
 def test_nobody_notices_that_the_node_of_all_clients_is_killed(cluster, connect):

@@ -5,6 +5,7 @@
 """
 
 from ._blocking import Client, Consumer, Repository
+from ._calls import Part
 from ._errors import (
     AccessError,
     ConflictError,
@@ -26,6 +27,7 @@ __all__ = [
     "NewEvent",
     "NotFoundError",
     "Page",
+    "Part",
     "Placed",
     "QuipuError",
     "QuipuWarning",

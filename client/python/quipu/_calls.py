@@ -2,6 +2,7 @@
 
 from base64 import b64encode
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
 from typing import Any, TypedDict
 from urllib.parse import quote
@@ -35,6 +36,17 @@ class ReadOptions(TypedDict, total=False):
     partitions: str | None
 
 
+@dataclass(frozen=True)
+class Part:
+    """The arguments of one `append`, for `append_atomic`. Without events it is only a condition."""
+
+    topic: str
+    events: Events = ()
+    _: KW_ONLY
+    key: Key | None = None
+    expected_version: int | None = None
+
+
 def create_topic(
     self: Session, name: str, *, partitions: int = 1, settings: Mapping[str, str] | None = None
 ) -> Steps[None]:
@@ -59,17 +71,33 @@ def append(
 
     Raises `ConflictError` unless their key has `expected_version`, which is 0 for a new key.
     """
-    many = [events] if isinstance(events, NewEvent | Event | Mapping) else events
-    body = [cloud_event_of(event) for event in many]
+    body = _cloud_events(events)
     path, query = _resource(topic, key)
     with self._idempotency() as headers:
         headers["Content-Type"] = "application/cloudevents-batch+json"
         if expected_version is not None:
             headers["If-Match"] = f'"{expected_version}"'
         answer = yield from self._call("POST", f"{path}/events", query, body, headers)
-    fields = ("id", "partition", "offset", "duplicate")
-    placed = [Placed(*(event[name] for name in fields)) for event in answer["events"]]
-    return Appended(placed, answer["version"])
+    return _appended(answer)
+
+
+def append_atomic(
+    self: Session, *parts: Part, commit: Mapping[str, Any] | None = None
+) -> Steps[list[Appended]]:
+    """Appends all parts or none, once. `commit` is a consumer's `current_commit()`."""
+    body = [
+        {
+            "topic": part.topic,
+            "events": _cloud_events(part.events),
+            "key_base64": None if part.key is None else _base64(part.key),
+            "expected_version": part.expected_version,
+        }
+        for part in parts
+    ]
+    with self._idempotency() as headers:
+        request = {**(commit or {}), "parts": body}
+        answer = yield from self._call("POST", "/v1/append", {}, request, headers)
+    return [_appended(part) for part in answer["parts"]]
 
 
 def page(
@@ -144,6 +172,17 @@ def segment(name: str) -> str:
     return quote(name, safe="")
 
 
+def _cloud_events(events: Events) -> list[Mapping[str, Any]]:
+    many = [events] if isinstance(events, NewEvent | Event | Mapping) else events
+    return [cloud_event_of(event) for event in many]
+
+
+def _appended(answer: dict[str, Any]) -> Appended:
+    fields = ("id", "partition", "offset", "duplicate")
+    placed = [Placed(*(event[name] for name in fields)) for event in answer["events"]]
+    return Appended(placed, answer["version"])
+
+
 def _search(
     session: Session, path: str, id: str, topics: Sequence[str], limit: int | None
 ) -> Steps[list[Event]]:
@@ -163,6 +202,8 @@ def _resource(topic: str, key: Key | None) -> tuple[str, dict[str, object]]:
         return path, {}
     if isinstance(key, str) and key.strip(".") and "/" not in key:
         return f"{path}/keys/{segment(key)}", {}
-    return f"{path}/keys/-", {
-        "key_base64": b64encode(key.encode() if isinstance(key, str) else key)
-    }
+    return f"{path}/keys/-", {"key_base64": _base64(key)}
+
+
+def _base64(key: Key) -> str:
+    return b64encode(key.encode() if isinstance(key, str) else key).decode()

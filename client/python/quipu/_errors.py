@@ -26,6 +26,10 @@ class ConflictError(QuipuError):
         """The key's actual version."""
         return int(self.problem["version"])
 
+    @property
+    def key(self) -> str:
+        return str(self.problem.get("key", ""))
+
 
 class NotFoundError(QuipuError):
     """There is no such topic, key, event or group."""

@@ -32,6 +32,7 @@ class Member(Generic[C]):
         After a crash, a process with the same `name` gets the partitions back at once.
         """
         self._client = client
+        self._group_name = group
         self._group = f"/v1/groups/{segment(group)}"
         self._member = f"{self._group}/members/{segment(name or str(uuid.uuid4()))}"
         self._poll = {
@@ -46,6 +47,13 @@ class Member(Generic[C]):
         self._unhandled: deque[Event] = deque()
         self._current: Event | None = None
         self._page_commit: dict[str, Any] = {"offsets": []}
+
+    def current_commit(self) -> dict[str, Any]:
+        """For `append_atomic`: commits the event that is being handled."""
+        if (event := self._current) is None:
+            raise ValueError("the consumer has no current event")
+        offset = {"topic": event.topic, "partition": event.partition, "offset": event.offset + 1}
+        return {"group": self._group_name, "commit": self._page_commit | {"offsets": [offset]}}
 
     def _next(self) -> Steps[Event]:
         self._current = None
@@ -78,7 +86,9 @@ class Member(Generic[C]):
             if commit["offsets"]:
                 yield from self._client._call("POST", f"{self._group}/commit", body=commit)
         except QuipuError as error:
-            if error.code not in SESSION_ENDED:
+            if error.code in SESSION_ENDED:
+                warn(f"events will be delivered again, since the session ended: {error}")
+            # An atomic append may have committed the event before its handler failed.
+            elif error.code != "OFFSET_REGRESSION":
                 raise
-            warn(f"events will be delivered again, since the session ended: {error}")
         commit["offsets"] = []

@@ -38,6 +38,7 @@ class Client(Session):
 
     create_topic = _method(_calls.create_topic)
     append = _method(_calls.append)
+    append_atomic = _method(_calls.append_atomic)
     page = _method(_calls.page)
     load = _method(_calls.load)
     state = _method(_calls.state)

@@ -13,9 +13,9 @@ import type {
   Page,
   State,
 } from "./events.js";
-import { consume, type ConsumeOptions, type Handler } from "./group.js";
+import { type Commit, consume, type ConsumeOptions, type Handler } from "./group.js";
 import { stringifyJson } from "./json.js";
-import { type ClientOptions, LONG_POLL_MS, Transport } from "./transport.js";
+import { type Call, type ClientOptions, LONG_POLL_MS, Transport } from "./transport.js";
 
 export type Key = string | Uint8Array;
 
@@ -23,6 +23,12 @@ export interface AppendOptions {
   key?: Key;
   /** The append throws `ConflictError` unless the key has this version; 0 for a new key. */
   expectedVersion?: number;
+}
+
+/** The arguments of one `append`, for `appendAtomic`. Without events it is only a condition. */
+export interface Part extends AppendOptions {
+  topic: string;
+  events?: NewEvent | CloudEvent | (NewEvent | CloudEvent)[];
 }
 
 export interface ReadOptions {
@@ -97,18 +103,24 @@ export class Client {
     for (const name of Object.keys(unknown)) throw new TypeError(`append has no option ${name}`);
     const [path, query] = resource(topic, eventKey);
     const body = stringifyJson([events].flat().map(cloudEventOf));
-    const { key, sequence } = this.#idleKeys.pop() ?? { key: uuid(), sequence: 0 };
     const headers = {
       "content-type": "application/cloudevents-batch+json",
-      "idempotency-key": key,
-      "idempotency-sequence": String(sequence),
       ...(expectedVersion !== undefined && { "if-match": `"${expectedVersion}"` }),
     };
-    try {
-      return await this.#transport.call("POST", `${path}/events`, { query, body, headers });
-    } finally {
-      if (sequence < SEQUENCE_MAX) this.#idleKeys.push({ key, sequence: sequence + 1 });
-    }
+    return this.#postOnce(`${path}/events`, { query, body, headers });
+  }
+
+  /** Appends all parts or none, once. A consumer's handler gets `commit` with its event. */
+  async appendAtomic(parts: Part[], commit?: Commit): Promise<Appended[]> {
+    // The node refuses the fields in `rest` that it does not know.
+    const json = parts.map(({ events = [], key, expectedVersion, ...rest }) => ({
+      ...rest,
+      ...(key instanceof Uint8Array ? { key_base64: toBase64(key) } : { key }),
+      expected_version: expectedVersion,
+      events: [events].flat().map(cloudEventOf),
+    }));
+    const body = stringifyJson({ ...commit, parts: json });
+    return (await this.#postOnce<{ parts: Appended[] }>("/v1/append", { body })).parts;
   }
 
   /** Reads one page. */
@@ -190,6 +202,20 @@ export class Client {
     while (page.more || waitMs) {
       page = await this.page(topic, { ...options, cursor: page.cursor, waitMs });
       yield* page.events;
+    }
+  }
+
+  async #postOnce<T>(path: string, call: Call): Promise<T> {
+    const { key, sequence } = this.#idleKeys.pop() ?? { key: uuid(), sequence: 0 };
+    const headers = {
+      ...call.headers,
+      "idempotency-key": key,
+      "idempotency-sequence": String(sequence),
+    };
+    try {
+      return await this.#transport.call("POST", path, { ...call, headers });
+    } finally {
+      if (sequence < SEQUENCE_MAX) this.#idleKeys.push({ key, sequence: sequence + 1 });
     }
   }
 

@@ -7,6 +7,7 @@ export interface Problem {
   outcome: "definite" | "unknown";
   retriable: boolean;
   version?: number;
+  key?: string;
 }
 
 /** A call failed. The client has already retried where that could help. */
@@ -29,6 +30,7 @@ export class ConflictError extends QuipuError {
   override name = "ConflictError";
   /** The key's actual version. */
   readonly version = Number(this.problem.version);
+  readonly key = this.problem.key ?? "";
 }
 
 /** There is no such topic, key, event or group. */

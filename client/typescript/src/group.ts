@@ -21,7 +21,13 @@ export interface ConsumeOptions {
   signal?: AbortSignal;
 }
 
-export type Handler<Data> = (event: Event<Data>) => unknown;
+/** For `appendAtomic`: commits the event that is being handled. */
+export interface Commit {
+  group: string;
+  commit: object;
+}
+
+export type Handler<Data> = (event: Event<Data>, commit: Commit) => unknown;
 
 interface Polled {
   events: EventJson[];
@@ -58,7 +64,9 @@ export async function consume<Data>(
       const deadline = performance.now() + Math.min(sessionTimeoutMs / 3, LONG_POLL_MS);
       try {
         while (page.events[0] && !signal?.aborted && performance.now() < deadline) {
-          await handle(eventOf(page.events[0]));
+          const event = eventOf<Data>(page.events[0]);
+          const offsets = [{ topic, partition: event.partition, offset: event.offset + 1 }];
+          await handle(event, { group, commit: { ...page.commit, offsets } });
           page.events.shift();
         }
       } finally {
@@ -81,6 +89,8 @@ async function commit(transport: Transport, path: string, { events, commit }: Po
   try {
     await transport.call("POST", `${path}/commit`, { body: stringifyJson(commit) });
   } catch (error) {
+    // An atomic append may have committed the event before its handler failed.
+    if (error instanceof QuipuError && error.code === "OFFSET_REGRESSION") return;
     if (!(error instanceof QuipuError && SESSION_ENDED.includes(error.code))) throw error;
     transport.warn(`events will be delivered again, since the session ended: ${error.message}`);
   }

@@ -1,7 +1,14 @@
 // A client of Quipu, the event store. `client` has the calls, and `transport` their retries.
 
 export { Client } from "./client.js";
-export type { AppendOptions, Key, PageOptions, ReadOptions, SearchOptions } from "./client.js";
+export type {
+  AppendOptions,
+  Key,
+  PageOptions,
+  Part,
+  ReadOptions,
+  SearchOptions,
+} from "./client.js";
 export {
   AccessError,
   ConflictError,
@@ -10,7 +17,7 @@ export {
   UnavailableError,
 } from "./errors.js";
 export type { Appended, CloudEvent, Event, Moment, NewEvent, Page, State } from "./events.js";
-export type { ConsumeOptions, Handler } from "./group.js";
+export type { Commit, ConsumeOptions, Handler } from "./group.js";
 export { parseJson, stringifyJson } from "./json.js";
 export { Repository } from "./repository.js";
 export type { ClientOptions } from "./transport.js";

@@ -31,6 +31,14 @@ const calls = {
     await consumed.catch((error: Error) => error === failure || Promise.reject(error));
     return taken;
   },
+  async copy(topic: string, to: string, count: number, options: { group: string }) {
+    const failure = new Error();
+    const copied = client.consume(topic, options, async ({ data }, commit) => {
+      await client.appendAtomic([{ topic: to, events: { type: "copied", data } }], commit);
+      if (--count === 0) throw failure;
+    });
+    await copied.catch((error: Error) => error === failure || Promise.reject(error));
+  },
   increment(topic: string, key: string) {
     const counters = new Repository<number, number>(
       client,
