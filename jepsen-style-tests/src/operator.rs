@@ -27,6 +27,7 @@ use crate::nemesis::LeaderCache;
 use crate::plan::Plan;
 use crate::violation::Violation;
 use crate::workload::events::EventWorkload;
+use crate::workload::transactions::TransactionWorkload;
 use crate::workload::{Phase, TOPIC, WaitGroup, Worker};
 use crate::world::RunningNodes;
 
@@ -60,6 +61,7 @@ pub struct Operator {
     pub last_members: WaitGroup,
     /// The shared state of the event clients, if the plan has any.
     pub event_workload: Option<EventWorkload>,
+    pub transactions: Rc<TransactionWorkload>,
     pub violation_sink: ViolationSink,
 }
 
@@ -97,6 +99,8 @@ impl Operator {
         if let Some(event_workload) = &self.event_workload {
             Box::pin(events::require_all(&client, event_workload)).await?;
         }
+        let final_state = async || Box::pin(self.transactions.read_final_state(&client)).await;
+        require("the end of all transactions", SERVES_WITHIN, final_state).await?;
         self.fetch_group_offsets(&client, plan.topic.partitions).await
     }
 

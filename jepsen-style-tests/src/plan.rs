@@ -7,6 +7,7 @@
 mod draw;
 mod schedule;
 mod versions;
+mod workload;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,6 +19,7 @@ use crate::workload::events::EventsPlan;
 pub use draw::Draw;
 pub use schedule::{FaultChoice, UnknownFaultError};
 pub use versions::{Pair, Side, Versions};
+pub use workload::Workload;
 
 /// The parameters of a run. Times are in milliseconds of simulated time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,6 +61,8 @@ pub struct Plan {
     /// Clients that update aggregates with appends that are conditional on a key's version.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub aggregates: u32,
+    #[serde(default)]
+    pub has_transactions: bool,
     /// The appends of each such client before it sets `keys=indexed`; with 0 the topic begins so.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub appends_before_key_index: u32,
@@ -163,38 +167,6 @@ pub struct PlanOptions {
     pub without_segments: bool,
 }
 
-/// What clients do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
-pub enum Workload {
-    /// A little of everything.
-    #[default]
-    Mixed,
-    /// Above all, they consume in groups.
-    Groups,
-    /// A little of everything, and they change event-sourced aggregates.
-    Aggregates,
-    /// Most of them speak Kafka's protocol.
-    Kafka,
-    /// Above all, they append, search and filter events.
-    Events,
-    /// Users log in, and are revoked.
-    Access,
-}
-
-impl Workload {
-    /// The command-line argument for this workload, with a leading space; empty for the default.
-    pub fn argument(self) -> &'static str {
-        match self {
-            Workload::Mixed => "",
-            Workload::Groups => " --workload groups",
-            Workload::Aggregates => " --workload aggregates",
-            Workload::Kafka => " --workload kafka",
-            Workload::Events => " --workload events",
-            Workload::Access => " --workload access",
-        }
-    }
-}
-
 impl Plan {
     /// Draws a run.
     pub fn draw(options: &PlanOptions) -> Self {
@@ -251,6 +223,7 @@ impl Plan {
             groups: Vec::new(),
             kafka: KafkaPlan::default(),
             aggregates: 0,
+            has_transactions: false,
             appends_before_key_index: 0,
             events: None,
             guests: 0,
@@ -265,6 +238,14 @@ impl Plan {
         let plan = match options.workload {
             Workload::Mixed => plan,
             Workload::Groups => plan.with_groups(&mut rng),
+            Workload::Transactions => Self {
+                has_transactions: true,
+                producers: plan.producers[..1].to_vec(),
+                readers: 0,
+                consumers: 0,
+                committers: 1,
+                ..plan
+            },
             Workload::Aggregates => plan.with_aggregates(&mut rng),
             Workload::Kafka => plan.with_kafka(&mut rng),
             Workload::Events => plan.with_events(&mut rng),

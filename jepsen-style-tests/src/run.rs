@@ -28,6 +28,7 @@ use crate::trace::Trace;
 use crate::violation::{LevelViolation, Violation};
 use crate::workload::access::AccessWorkload;
 use crate::workload::events::EventWorkload;
+use crate::workload::transactions::TransactionWorkload;
 use crate::workload::{
     Phase, WaitGroup, Worker, aggregates, consume, groups, kafka, members, orders, produce, read,
     read_after_write, storm, topics,
@@ -80,6 +81,9 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
         faults.count("answers of indexes and filters", observed.results.len() as u64);
         violations.extend(events_are_found::check(&observed));
     }
+    if plan.has_transactions {
+        violations.extend(simulation.transactions.check(&mut faults));
+    }
     if plan.guests > 0 {
         faults.count("calls of users", simulation.guests.served.get());
         faults.count("calls of revoked users", simulation.guests.kept_out.get());
@@ -125,6 +129,7 @@ struct Simulation {
     recorder: Recorder,
     violation_sink: ViolationSink,
     event_workload: Option<EventWorkload>,
+    transactions: Rc<TransactionWorkload>,
     guests: AccessWorkload,
     /// When the faults were healed.
     healed: Option<Duration>,
@@ -146,6 +151,7 @@ impl Simulation {
             violation_sink,
             event_workload: plan.events.map(EventWorkload::new),
             healed: None,
+            transactions: Rc::default(),
         };
         simulation.with_clients(plan)
     }
@@ -180,6 +186,7 @@ impl Simulation {
             others: running_clients,
             last_members,
             event_workload: self.event_workload.clone(),
+            transactions: self.transactions.clone(),
             violation_sink: self.violation_sink.clone(),
         };
         self.world.add_client("operator", operator.run(plan.clone()));
@@ -240,6 +247,9 @@ impl Simulation {
         for number in 1..=plan.aggregates {
             let worker = workers.new_worker(self, plan, &format!("aggregates-{number}"));
             all.push(aggregates::change(worker, plan.appends_before_key_index).boxed_local());
+        }
+        if plan.has_transactions {
+            all.extend(self.transactions.tasks(|name| workers.new_worker(self, plan, name)));
         }
         if plan.churns_topics {
             let worker = workers.new_worker(self, plan, "topics");

@@ -39,6 +39,8 @@ pub enum Exposure {
     Aggregates(&'static str),
     /// Users that are revoked.
     Access(&'static str),
+    /// Transfers, and copies between topics.
+    Transactions(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
     Cuts,
 }
@@ -68,6 +70,8 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("group_partitions_have_one_owner", &["two-owners"]),
     ("groups_deliver_everything", &["never-delivered"]),
     ("events_are_found", &["id-twice", "event-invented", "event-left-out"]),
+    ("transactions_are_atomic", &["torn-transaction", "aborted-read", "not-copied-once"]),
+    ("transfers_are_serializable", &["not-serializable"]),
     ("revoked_are_out", &["revoked-served"]),
     ("replicas_agree", &["replicas-differ", "batches-differ"]),
     ("checkpoints_rebuild_replicas", &["checkpoint-differs"]),
@@ -114,7 +118,7 @@ macro_rules! planted_bugs {
     };
 }
 
-use Exposure::{Access, Aggregates, Cuts, Events, Groups, Kafka, Seeds};
+use Exposure::{Access, Aggregates, Cuts, Events, Groups, Kafka, Seeds, Transactions};
 
 planted_bugs! {
     AckBeforeSync: "durable", ["acked_appends_survive", "raft_safety"],
@@ -188,6 +192,30 @@ planted_bugs! {
     QueuedRowsIgnored: "conditional", ["one_value_per_offset", "conditions_hold"],
         Aggregates("slow-disk"), true;
     HeaderVersionAtLeast: "conditional", ["one_value_per_offset"], Aggregates("none"), true;
+    AcknowledgedBeforeEnlisted: "atomic", ["transactions_are_atomic", "serves_after_healing"],
+        Transactions("partition,isolate-leader,slow-link"), false;
+    DecisionFromMemory: "atomic", ["transactions_are_atomic"],
+        Transactions("power-cut-all,partition"), false;
+    BatchAfterMarker: "atomic", ["transactions_are_atomic", "serves_after_healing"],
+        Transactions("slow-link,crash"), false;
+    MarkerUnnamed: "atomic", ["transactions_are_atomic"],
+        Transactions("crash,partition"), false;
+    EpochNotRaised: "atomic", ["transactions_are_atomic"],
+        Transactions("none"), true;
+    StableIsEnd: "atomic", ["transactions_are_atomic"],
+        Transactions("none"), true;
+    AbortedListShort: "atomic", ["transactions_are_atomic"],
+        Transactions("none"), true;
+    CheckpointWithoutOpen: "atomic", ["checkpoints_rebuild_replicas"],
+        Transactions("none"), true;
+    ExpectedKeyNotHeld: "atomic", ["transfers_are_serializable"],
+        Transactions("slow-link"), false;
+    AbortedIdKept: "atomic", ["transactions_are_atomic"],
+        Transactions("none"), true;
+    PendingOffsetServed: "atomic", ["transactions_are_atomic"],
+        Transactions("slow-link"), false;
+    MarkersNotResumed: "atomic", ["transactions_are_atomic", "serves_after_healing"],
+        Transactions("power-cut-all,crash"), false;
 }
 
 #[cfg(test)]
@@ -214,7 +242,7 @@ mod tests {
     fn the_faults_that_a_bug_needs_exist() {
         for planted in PLANTED_BUGS {
             if let Seeds(faults) | Groups(faults) | Kafka(faults) | Events(faults)
-            | Aggregates(faults) | Access(faults) = planted.exposure
+            | Aggregates(faults) | Access(faults) | Transactions(faults) = planted.exposure
             {
                 assert!(FaultChoice::parse(faults).is_ok(), "{:?}: {faults}", planted.bug);
             }

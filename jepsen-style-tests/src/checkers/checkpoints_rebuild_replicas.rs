@@ -18,7 +18,7 @@ use node::storage::memory::MemoryEngine;
 use node::storage::{Durability, Engine as _, Space, keys, row};
 use node_core::ids::GroupId;
 use node_core::partition::{
-    AdvanceStart, CheckpointLimits, CheckpointSummary, LogCommand, PartitionState, SeenId,
+    AdvanceStart, CheckpointLimits, CheckpointSummary, KeyTable, LogCommand, PartitionState, SeenId,
 };
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
@@ -134,7 +134,7 @@ impl Replica {
         let generation = row::get(&self.disk, &keys::key_generation(self.group))?;
         let generation =
             generation.and_then(|body| body.first_chunk().copied()).map(u64::from_be_bytes);
-        let heads = row::list(&self.disk, &keys::key_heads_from(self.group, generation, 0))?;
+        let mut heads = row::list(&self.disk, &keys::key_heads_from(self.group, generation, 0))?;
         let older =
             partition.disk_tables().and_then(|tables| tables.ids).map_or(u64::MAX, |ids| ids.older);
         let ids =
@@ -142,6 +142,11 @@ impl Replica {
         let mut ids = ids.into_iter().map(SeenId::decode).collect::<Result<Vec<_>, _>>()?;
         // An unfinished transfer may have left later ids.
         ids.retain(|id| id.offset < partition.next_offset());
+        // Pages may bring what a transaction that is open at the checkpoint commits later.
+        let open = partition.open_transactions();
+        let is_locked = |table: KeyTable| table.keys().any(|key| open.holder_of(key).is_some());
+        heads.retain(|row| !KeyTable::decode(row.clone()).is_ok_and(is_locked));
+        ids.retain(|id| id.offset < partition.stable_offset());
         Ok(State { partition, heads, ids })
     }
 

@@ -69,6 +69,8 @@ pub mod retries_are_written_once;
 #[cfg(test)]
 pub(crate) mod scenario;
 pub mod serves_after_healing;
+pub mod transactions_are_atomic;
+pub mod transfers_are_serializable;
 
 use crate::observations::{Observations, PartitionObservations};
 use crate::violation::Violation;

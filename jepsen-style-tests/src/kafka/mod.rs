@@ -13,6 +13,7 @@ mod brokers;
 mod consumer;
 mod member;
 mod producer;
+mod transactional;
 
 pub use kafka_protocol::error::ResponseError;
 
@@ -22,6 +23,7 @@ pub use member::{
     Identity, Member, MemberConfig, MemberState, OffsetToCommit, commit_as, is_definite,
 };
 pub use producer::{Delivery, Outcome, OutgoingBatch, Producer};
+pub use transactional::{TransactionalProducer, read_committed};
 
 /// The error of a Kafka request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

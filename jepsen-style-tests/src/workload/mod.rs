@@ -18,6 +18,7 @@ pub mod read_after_write;
 mod send;
 pub mod storm;
 pub mod topics;
+pub mod transactions;
 
 use std::cell::Cell;
 use std::future::Future;

@@ -101,6 +101,9 @@ impl BugSearch {
             Exposure::Seeds(faults) => self.run_seeds(faults, Workload::Mixed, &mut verdict)?,
             Exposure::Groups(faults) => self.run_seeds(faults, Workload::Groups, &mut verdict)?,
             Exposure::Kafka(faults) => self.run_seeds(faults, Workload::Kafka, &mut verdict)?,
+            Exposure::Transactions(faults) => {
+                self.run_seeds(faults, Workload::Transactions, &mut verdict)?
+            }
             Exposure::Aggregates(faults) => {
                 self.run_seeds(faults, Workload::Aggregates, &mut verdict)?
             }
@@ -219,6 +222,7 @@ fn table(verdicts: &[Verdict]) -> String {
             Exposure::Seeds(faults) => faults.to_owned(),
             Exposure::Groups(faults) => format!("{faults}; groups"),
             Exposure::Kafka(faults) => format!("{faults}; Kafka clients"),
+            Exposure::Transactions(faults) => format!("{faults}; transactions"),
             Exposure::Aggregates(faults) => format!("{faults}; aggregates"),
             Exposure::Events(faults) => format!("{faults}; events"),
             Exposure::Access(faults) => format!("{faults}; users"),

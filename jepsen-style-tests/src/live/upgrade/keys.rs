@@ -4,7 +4,8 @@ use anyhow::{Context as _, ensure};
 use node_core::features::FeatureLevel;
 use quipu_batch::Header;
 use quipu_client::{
-    AppendOptions, AppendRecord, Client, Code, ErrorCode, KeyVersion, NewTopic, ReadKeyOptions,
+    AppendOptions, AppendRecord, AtomicAppend, Client, Code, ErrorCode, KeyVersion, NewTopic,
+    ProduceRecord, ReadKeyOptions,
 };
 
 use crate::live::NODES;
@@ -67,7 +68,9 @@ impl<'a> KeyedTopic<'a> {
         let next = self.version + 1;
         let expect_versions = vec![KeyVersion::new(key.to_owned(), self.version)];
         let options = AppendOptions { expect_versions, ..self.options().await? };
-        self.client.append(TOPIC, 0, vec![event(next)], options).await?;
+        if !self.append_atomically(key, event(next)).await? {
+            self.client.append(TOPIC, 0, vec![event(next)], options).await?;
+        }
         for node in 1..=NODES {
             let options = ReadKeyOptions { node: Some(node), ..ReadKeyOptions::default() };
             let read = self.client.read_whole_key(TOPIC, key.to_owned(), options).await?;
@@ -77,6 +80,23 @@ impl<'a> KeyedTopic<'a> {
             ensure!(read.version == next, "node {node} has version {} of {key}", read.version);
         }
         Ok(())
+    }
+
+    /// Returns `false` if the append was refused, as it must be until its level is finalized.
+    async fn append_atomically(&self, key: &str, event: AppendRecord) -> anyhow::Result<bool> {
+        let level = self.client.admin().describe_features().await?.level;
+        let has_level = level >= u32::from(FeatureLevel::TRANSACTIONS.0);
+        let record = ProduceRecord::keyed(TOPIC, key.to_owned(), event.value.unwrap_or_default());
+        let append = AtomicAppend::new()
+            .record(ProduceRecord { headers: event.headers, ..record })
+            .expect(TOPIC, key.to_owned(), self.version);
+        match self.client.append_atomic(append).await {
+            Ok(_) if has_level => Ok(true),
+            Err(error) if !has_level && error.code() == Code::Server(ErrorCode::NotSupported) => {
+                Ok(false)
+            }
+            other => anyhow::bail!("an atomic append at level {level}: {other:?}"),
+        }
     }
 
     /// An identity lets the client retry the append while a node restarts.
