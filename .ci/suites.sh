@@ -2,7 +2,8 @@
 # The slow suites of .ci/run: what each runs, and which of them a commit gets.
 
 # Name, seconds on two cores, and a pattern of the paths whose change selects the suite. A suite
-# whose seconds are `full` compiles a whole node, so only --full or its name runs it.
+# whose seconds are `full` compiles a whole node or downloads a stream processor, so only --full or
+# its name runs it.
 readonly SUITES=(
   "console          120  ^(node/(console|gateway|http)|client/(scenes|typescript))/"
   "openapi           90  ^node/(gateway|http)/"
@@ -17,10 +18,13 @@ readonly SUITES=(
   "kafka-logins      50  ^(lib/tls|node/service/src/access|scripts/clients)/"
   "kafka-connect     30  ^(node/kafka|scripts/clients)/"
   "kafka-versions    60  ^(node/(kafka|(core|replica)/src/partition)|scripts/clients)/"
+  "kafka-transactions 80  ^(node/(kafka/|.*transaction)|scripts/clients/)"
   "kafka-migration  110  ^(docs/migrating.md|scripts/kafka/)"
   "plans            280  ^(node/(raft|replica)|jepsen-style-tests)/"
   "zoo              420  ^jepsen-style-tests/src/|zoo.rs$"
   "kafka-clients    540  ^(node/kafka|scripts/clients|examples)/"
+  "kafka-streams   full  -"
+  "kafka-flink     full  -"
   "package         full  -"
   "upgrade-0.1     full  -"
   "upgrade-0.2     full  -"
@@ -120,9 +124,12 @@ python_suite() {
 suite_kafka_clients() { python_suite scripts/clients --binaries "$BIN"; }
 suite_kafka_compare() { python_suite scripts/kafka "$BIN" compare; }
 suite_kafka_connect() { python_suite scripts/clients/connect.py "$BIN"; }
+suite_kafka_flink() { python_suite scripts/clients/word_count.py "$BIN" flink; }
 suite_kafka_logins() { python_suite scripts/clients/logins.py "$BIN"; }
 suite_kafka_migration() { python_suite scripts/kafka "$BIN" migrate; }
+suite_kafka_streams() { python_suite scripts/clients/word_count.py "$BIN" kafka-streams; }
 suite_kafka_tools() { python_suite scripts/clients/tools.py "$BIN"; }
+suite_kafka_transactions() { python_suite scripts/clients/transactions.py "$BIN"; }
 suite_kafka_versions() { python_suite scripts/clients/versions.py "$BIN"; }
 
 # Node by node to this build, back, and forward again. An append may take 30 s on a shared machine.

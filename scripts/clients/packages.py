@@ -139,15 +139,21 @@ def go(program: str, module: str, *modules: str) -> Install:
 
 
 def java(version: str) -> Installed:
-    source = PROGRAMS / "KafkaClients.java"
-    wanted = [("org.apache.kafka", "kafka-clients", version), ("org.slf4j", "slf4j-simple", SLF4J)]
+    return java_program("KafkaClients.java", ("org.apache.kafka", "kafka-clients", version))
+
+
+def java_program(program: str, *libraries: tuple[str, str, str]) -> Installed:
+    """Each library is a group, an artifact and a version."""
+    source = PROGRAMS / program
+    wanted = [("org.slf4j", "slf4j-simple", SLF4J), *libraries]
 
     def fill(folder: Path) -> None:
         compiler = need("javac")
         fetch_jars(folder, wanted)
         compile_program([compiler, "-cp", folder / "*", "-d", folder, source], folder)
 
-    folder = cached(f"kafka-clients-{version}", fill, [source])
+    name = "-".join(f"{artifact}-{version}" for _, artifact, version in libraries)
+    folder = cached(name, fill, [source])
     # They start a lot and live for seconds.
     flags = ["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256M"]
     runs = (need("java"), *flags, "-cp", f"{folder}{os.pathsep}{folder}/*")

@@ -41,6 +41,12 @@ class Program:
             # A group of its own, which what it starts itself is in too.
             self.process = subprocess.Popen(words, start_new_session=True, **streams, **options)
 
+    def __enter__(self) -> Program:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.kill()
+
     def kill(self) -> None:
         with suppress(ProcessLookupError):
             os.killpg(self.process.pid, signal.SIGKILL)
@@ -77,7 +83,7 @@ class Load:
 
     def __init__(self, producer: Program):
         self._producer = producer
-        self._sent = 0
+        self.sent = 0
         self._is_over = threading.Event()
         self._thread = threading.Thread(target=self._send, daemon=True)
         self._thread.start()
@@ -87,7 +93,7 @@ class Load:
         self._is_over.set()
         self._producer.finish()
         self._thread.join()
-        return self._sent
+        return self.sent
 
     def _send(self) -> None:
         try:
@@ -97,7 +103,7 @@ class Load:
                         return
                     stdin.write(lines.write(record).encode())
                     stdin.flush()
-                    self._sent += 1
+                    self.sent += 1
         except BrokenPipeError:
             # The producer has ended, and `end` says why.
             return

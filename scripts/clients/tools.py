@@ -224,14 +224,11 @@ def main() -> int:
     # Also who is told to stop ends what he started.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     try:
-        java = need("java")
-        fetch = lambda folder: fetch_jars(folder, DEPENDENCIES)
-        jars = installed(f"tools-{VERSION}", fetch, "clients")
+        command = install()
     except Failed as error:
         print(f"Kafka's tools: skipped: {error}")
         return SKIPPED
     try:
-        command = [java, *JVM_FLAGS, "-cp", f"{jars}/*"]
         with tempfile.TemporaryDirectory(prefix="quipu-tools-") as folder:
             (Path(folder) / "deletion.json").write_text(DELETION)
             (Path(folder) / "move.json").write_text(MOVE)
@@ -243,6 +240,14 @@ def main() -> int:
         print(f"Kafka's tools {VERSION}: failed: {error}")
         return 1
     return 0
+
+
+def install() -> list[str]:
+    """The command of a JVM that has the tools."""
+    java = need("java")
+    fetch = lambda folder: fetch_jars(folder, DEPENDENCIES)
+    jars = installed(f"tools-{VERSION}", fetch, "clients")
+    return [java, *JVM_FLAGS, "-cp", f"{jars}/*"]
 
 
 def take(step: Step, java: list[str], servers: str, folder: str) -> None:

@@ -10,30 +10,25 @@ not, and 77 if some client can't be installed and the rest worked.
 
 from __future__ import annotations
 
-import shutil
-import signal
 import subprocess
 import sys
-import tempfile
 from collections import Counter
-from pathlib import Path
+from functools import partial
 from typing import NamedTuple
 
 # BEFORE the imports below: they would leave compiled files in the source.
 sys.dont_write_bytecode = True
 
-from clients import CLIENTS, Client
+import suite
 from cluster import Cluster, Failed
-from packages import CompileError, Installed
+from packages import Installed
 from program import Program, wait
 
 # Their programs have the verb `contend ADDRESSES TOPIC KEY WRITERS`, which runs until standard
 # input ends. Each writer has its own idempotent producer, sends the value `WRITER-VERSION`, and
 # prints `acknowledged WRITER VERSION` or `conflict WRITER VERSION`; any other error is fatal.
 # The writers share the newest version that they know, or one that fell behind would never compete.
-NAMES = {"confluent-kafka", "kafka-clients", "kafkajs", "franz-go"}
-
-SKIPPED = 77
+NAMES = ["confluent-kafka", "kafka-clients", "kafkajs", "franz-go"]
 
 TOPIC = "accounts"
 KEY = "account-7"
@@ -53,44 +48,15 @@ class Write(NamedTuple):
         return f"{self.writer}-{self.expected}"
 
 
-def main() -> int:
-    names = set(sys.argv[2:]) or NAMES
-    if len(sys.argv) < 2 or not names <= NAMES:
-        print(__doc__.strip(), file=sys.stderr)
-        return 2
-    # So that the nodes are stopped then too.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    codes = []
-    for client in CLIENTS:
-        if client.name in names:
-            code, outcome = check(client, Path(sys.argv[1]))
-            print(f"Versions with {client.name}: {outcome}", flush=True)
-            codes.append(code)
-    return 1 if 1 in codes else max(codes)
+def prepare(name: str) -> suite.Check:
+    return partial(check, suite.install(name))
 
 
-def check(client: Client, binaries: Path) -> tuple[int, str]:
-    """Returns the exit code for one client, and what to print."""
-    try:
-        installed = client.install(client.version)
-    except CompileError as error:
-        return 1, f"failed: {error}"
-    except Failed as error:
-        return SKIPPED, f"skipped: {error}"
-    folder = Path(tempfile.mkdtemp(prefix="quipu-versions-"))
-    try:
-        with Cluster(binaries, folder) as cluster:
-            cluster.quipu("topic", "create", TOPIC, "--partitions", 1, "--set", "keys=indexed")
-            writes = contend(cluster, installed)
-            log = cluster.quipu("read", TOPIC, "--format", r"%s %h\n")
-            outcome = verify(writes, log.splitlines())
-    except Failed as error:
-        return 1, f"failed: {error}\nlogs and records: {folder}"
-    except BaseException:
-        shutil.rmtree(folder)
-        raise
-    shutil.rmtree(folder)
-    return 0, outcome
+def check(client: Installed, cluster: Cluster) -> str:
+    cluster.quipu("topic", "create", TOPIC, "--partitions", 1, "--set", "keys=indexed")
+    writes = contend(cluster, client)
+    log = cluster.quipu("read", TOPIC, "--format", r"%s %h\n")
+    return verify(writes, log.splitlines())
 
 
 def contend(cluster: Cluster, client: Installed) -> list[Write]:
@@ -154,4 +120,4 @@ def verify(writes: list[Write], log: list[str]) -> str:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(suite.main("Versions", __doc__, NAMES, prepare))

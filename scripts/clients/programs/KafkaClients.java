@@ -40,6 +40,8 @@ public final class KafkaClients {
             case "produce" -> produce(settings, words[2], words[3]);
             case "consume" -> consume(settings, words[2], words[3], words[4]);
             case "contend" -> contend(settings, words[2], words[3], Integer.parseInt(words[4]));
+            case "transact" ->
+                transact(settings, words[2], List.of(words).subList(3, words.length));
             default -> throw new IllegalArgumentException(words[0]);
         }
     }
@@ -89,6 +91,8 @@ public final class KafkaClients {
         settings.put("group.id", group);
         settings.put("group.protocol", protocol);
         settings.put("auto.offset.reset", "earliest");
+        settings.put(
+            "isolation.level", System.getenv().getOrDefault("ISOLATION_LEVEL", "read_uncommitted"));
         if (protocol.equals("classic")) {
             // In the newer protocol the nodes decide.
             settings.put("session.timeout.ms", 6_000);
@@ -154,6 +158,30 @@ public final class KafkaClients {
                 return "conflict";
             }
             throw error;
+        }
+    }
+
+    /** transactions.py describes this verb. No transaction ends before standard input does. */
+    private static void transact(Map<String, Object> settings, String topic, List<String> values)
+            throws Exception {
+        settings.put("transactional.id", topic);
+        settings.put("transaction.timeout.ms", 600_000);
+        StringSerializer text = new StringSerializer();
+        try (var producer = new KafkaProducer<>(settings, text, text)) {
+            producer.initTransactions();
+            for (String value : values) {
+                producer.beginTransaction();
+                for (int partition = 0; partition < 2; partition++) {
+                    producer.send(new ProducerRecord<>(topic, partition, null, value)).get();
+                }
+                System.out.println("sent " + value);
+                System.in.readAllBytes();
+                if (value.startsWith("abort")) {
+                    producer.abortTransaction();
+                } else {
+                    producer.commitTransaction();
+                }
+            }
         }
     }
 

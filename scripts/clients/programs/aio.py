@@ -1,6 +1,7 @@
 """aiokafka under the checks."""
 
 import asyncio
+import os
 import signal
 import sys
 
@@ -49,6 +50,7 @@ async def consume(addresses, topic, group, _protocol):
         bootstrap_servers=addresses,
         group_id=group,
         auto_offset_reset="earliest",
+        isolation_level=os.environ.get("ISOLATION_LEVEL", "read_uncommitted"),
         session_timeout_ms=6_000,
         heartbeat_interval_ms=1_000,
     )
@@ -63,5 +65,18 @@ async def consume(addresses, topic, group, _protocol):
             sys.stdout.flush()
 
 
-VERBS = {"create": create, "settings": settings, "produce": produce, "consume": consume}
+async def transact(addresses: str, topic: str, *values: str) -> None:
+    """transactions.py describes this verb."""
+    async with AIOKafkaProducer(bootstrap_servers=addresses, transactional_id=topic) as producer:
+        for value in values:
+            await producer.begin_transaction()
+            for partition in 0, 1:
+                await producer.send_and_wait(topic, value.encode(), partition=partition)
+            if value.startswith("abort"):
+                await producer.abort_transaction()
+            else:
+                await producer.commit_transaction()
+
+
+VERBS = {verb.__name__: verb for verb in [create, settings, produce, consume, transact]}
 asyncio.run(VERBS[sys.argv[1]](*sys.argv[2:]))

@@ -104,5 +104,20 @@ def contend(addresses: str, topic: str, key: str, writers: str) -> None:
     stopping.set()
 
 
-VERBS = {verb.__name__: verb for verb in [create, settings, produce, consume, contend]}
+def transact(addresses: str, topic: str, *values: str) -> None:
+    """transactions.py describes this verb."""
+    producer = Producer({"bootstrap.servers": addresses, "transactional.id": topic})
+    producer.init_transactions()
+    for value in values:
+        producer.begin_transaction()
+        for partition in 0, 1:
+            producer.produce(topic, value, partition=partition)
+        producer.flush()
+        if value.startswith("abort"):
+            producer.abort_transaction()
+        else:
+            producer.commit_transaction()
+
+
+VERBS = {verb.__name__: verb for verb in [create, settings, produce, consume, contend, transact]}
 VERBS[sys.argv[1]](*sys.argv[2:])

@@ -37,6 +37,8 @@ func main() {
 		settings(addresses, topic)
 	case "produce":
 		produce(addresses, topic, codecs[os.Args[4]])
+	case "transact":
+		transact(addresses, topic, os.Args[4:])
 	case "consume":
 		consume(addresses, topic, os.Args[4], os.Args[5])
 	case "contend":
@@ -84,6 +86,26 @@ func produce(addresses []string, topic string, codec kgo.CompressionCodec) {
 	Check(client.Flush(context.Background()))
 }
 
+// transactions.py describes this verb.
+func transact(addresses []string, topic string, values []string) {
+	client, err := kgo.NewClient(
+		kgo.SeedBrokers(addresses...),
+		kgo.TransactionalID(topic),
+		kgo.RecordPartitioner(kgo.ManualPartitioner()),
+	)
+	Check(err)
+	defer client.Close()
+	for _, value := range values {
+		Check(client.BeginTransaction())
+		for partition := range int32(2) {
+			record := &kgo.Record{Topic: topic, Partition: partition, Value: []byte(value)}
+			Check(client.ProduceSync(context.Background(), record).FirstErr())
+		}
+		commits := kgo.TransactionEndTry(!strings.HasPrefix(value, "abort"))
+		Check(client.EndTransaction(context.Background(), commits))
+	}
+}
+
 func consume(addresses []string, topic, group, protocol string) {
 	options := []kgo.Opt{
 		kgo.SeedBrokers(addresses...),
@@ -92,6 +114,9 @@ func consume(addresses []string, topic, group, protocol string) {
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()),
 		kgo.SessionTimeout(6 * time.Second),
 		kgo.HeartbeatInterval(time.Second),
+	}
+	if os.Getenv("ISOLATION_LEVEL") == "read_committed" {
+		options = append(options, kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	}
 	if protocol == "consumer" {
 		options = append(options, kgo.ServerSideBalancer(), kgo.Balancers(kgo.StickyBalancer()))

@@ -6,6 +6,7 @@ produce ADDRESSES TOPIC CODEC             records from standard input, until it 
 consume ADDRESSES TOPIC GROUP PROTOCOL    records to standard output, until SIGTERM
 """
 
+import os
 import signal
 import sys
 
@@ -48,6 +49,7 @@ def consume(addresses, topic, group, _protocol):
         bootstrap_servers=addresses,
         group_id=group,
         auto_offset_reset="earliest",
+        isolation_level=os.environ.get("ISOLATION_LEVEL", "read_uncommitted"),
         session_timeout_ms=6_000,
         heartbeat_interval_ms=1_000,
     )
@@ -62,5 +64,20 @@ def consume(addresses, topic, group, _protocol):
     consumer.close()
 
 
-VERBS = {"create": create, "settings": settings, "produce": produce, "consume": consume}
+def transact(addresses: str, topic: str, *values: str) -> None:
+    """transactions.py describes this verb."""
+    producer = KafkaProducer(bootstrap_servers=addresses, transactional_id=topic)
+    producer.init_transactions()
+    for value in values:
+        producer.begin_transaction()
+        for partition in 0, 1:
+            producer.send(topic, value.encode(), partition=partition).get()
+        if value.startswith("abort"):
+            producer.abort_transaction()
+        else:
+            producer.commit_transaction()
+    producer.close()
+
+
+VERBS = {verb.__name__: verb for verb in [create, settings, produce, consume, transact]}
 VERBS[sys.argv[1]](*sys.argv[2:])

@@ -97,8 +97,20 @@ async function contend(kafka, topic, key, writers) {
   await Promise.all(Array.from({ length: Number(writers) }, write))
 }
 
+/** transactions.py describes this verb. */
+async function transact(kafka, topic, ...values) {
+  const producer = kafka.producer({ transactionalId: topic, idempotent: true })
+  await producer.connect()
+  for (const value of values) {
+    const transaction = await producer.transaction()
+    await transaction.send({ topic, messages: [0, 1].map(partition => ({ partition, value })) })
+    await (value.startsWith('abort') ? transaction.abort() : transaction.commit())
+  }
+  await producer.disconnect()
+}
+
 const [verb, addresses, ...words] = process.argv.slice(2)
 // Its log would go to standard output, where the records are.
 const logCreator = () => ({ label, log }) => console.error(label, log.message, log.error ?? '')
 const kafka = new Kafka({ brokers: addresses.split(','), logCreator })
-await { create, settings, produce, consume, contend }[verb](kafka, ...words)
+await { create, settings, produce, consume, contend, transact }[verb](kafka, ...words)

@@ -65,4 +65,21 @@ def taken(stream, length):
     return None if length < 0 else stream.read(length)
 
 
-{"produce": produce, "consume": consume}[sys.argv[1]](*sys.argv[3:])
+def transact(topic: str, *values: str) -> None:
+    """transactions.py describes this verb. One kcat is one transaction, which a signal aborts."""
+    for number, value in enumerate(values):
+        for partition in "0", "1":
+            place = [*KCAT, "-t", topic, "-p", partition]
+            command = [*place, "-P", "-X", f"transactional.id={topic}"]
+            with subprocess.Popen(command, stdin=subprocess.PIPE, bufsize=0) as producer:
+                # It reads whole blocks, and skips empty lines.
+                producer.stdin.write(value.encode().ljust(4096, b"\n"))
+                if value.startswith("abort"):
+                    written = ["-C", "-c", f"{number + 1}", "-Xisolation.level=read_uncommitted"]
+                    subprocess.run([*place, *written], check=True)
+                    producer.terminate()
+            if producer.returncode:
+                sys.exit(producer.returncode)
+
+
+{"produce": produce, "consume": consume, "transact": transact}[sys.argv[1]](*sys.argv[3:])

@@ -68,6 +68,18 @@ async function printAndCommit(consumer, stream) {
   }
 }
 
+/** transactions.py describes this verb. */
+async function transact(client, topic, ...values) {
+  const producer = new Producer({ ...client, transactionalId: topic, idempotent: true })
+  for (const value of values) {
+    const transaction = await producer.beginTransaction()
+    const messages = [0, 1].map(partition => ({ topic, partition, value: Buffer.from(value) }))
+    await transaction.send({ messages })
+    await (value.startsWith('abort') ? transaction.abort() : transaction.commit())
+  }
+  await producer.close()
+}
+
 const [verb, addresses, ...words] = process.argv.slice(2)
 const client = { clientId: 'checks', bootstrapBrokers: addresses.split(',') }
-await { create, settings, produce, consume }[verb](client, ...words)
+await { create, settings, produce, consume, transact }[verb](client, ...words)

@@ -34,6 +34,8 @@ func main() {
 		settings(addresses, topic)
 	case "produce":
 		produce(addresses, topic, codecs[os.Args[4]])
+	case "transact":
+		transact(addresses, topic, os.Args[4:])
 	case "consume":
 		consume(addresses, topic, os.Args[4])
 	}
@@ -102,11 +104,40 @@ func produce(addresses []string, topic string, codec sarama.CompressionCodec) {
 	Check(producer.Close())
 }
 
+// transactions.py describes this verb.
+func transact(addresses []string, topic string, values []string) {
+	config := sarama.NewConfig()
+	config.Producer.Transaction.ID = topic
+	config.Producer.Idempotent = true
+	config.Producer.Partitioner = sarama.NewManualPartitioner
+	config.Producer.RequiredAcks = sarama.WaitForAll
+	config.Producer.Return.Successes = true
+	config.Net.MaxOpenRequests = 1
+	producer, err := sarama.NewSyncProducer(addresses, config)
+	Check(err)
+	for _, value := range values {
+		Check(producer.BeginTxn())
+		Check(producer.SendMessages([]*sarama.ProducerMessage{
+			{Topic: topic, Partition: 0, Value: sarama.StringEncoder(value)},
+			{Topic: topic, Partition: 1, Value: sarama.StringEncoder(value)},
+		}))
+		if strings.HasPrefix(value, "abort") {
+			Check(producer.AbortTxn())
+		} else {
+			Check(producer.CommitTxn())
+		}
+	}
+	Check(producer.Close())
+}
+
 func consume(addresses []string, topic, group string) {
 	config := sarama.NewConfig()
 	config.Consumer.Offsets.Initial = sarama.OffsetOldest
 	config.Consumer.Group.Session.Timeout = 6 * time.Second
 	config.Consumer.Group.Heartbeat.Interval = time.Second
+	if os.Getenv("ISOLATION_LEVEL") == "read_committed" {
+		config.Consumer.IsolationLevel = sarama.ReadCommitted
+	}
 	consumer, err := sarama.NewConsumerGroup(addresses, group, config)
 	Check(err)
 	stopping, _ := signal.NotifyContext(context.Background(), syscall.SIGTERM)
