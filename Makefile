@@ -8,10 +8,10 @@ SHELL := bash
 TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
-  test-http sim zoo bench bench-http bench-peers microbench fmt lint verify
+  test-http sim zoo bench bench-http bench-peers bench-transactions microbench fmt lint verify
 
 help: ## show this list
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
 	@echo 'arguments: make sim ARGS="--seed 42", make demo ARGS="--help"'
 
 deps: ## check and install what a build needs, build RocksDB and the console
@@ -61,6 +61,7 @@ test-clients: deps ## Kafka clients of five languages, while nodes are killed
 	python3 scripts/clients $(ARGS)
 	$(if $(ARGS),,python3 scripts/clients/connect.py $(TARGET_DIR)/debug || [ $$? = 77 ])
 	$(if $(ARGS),,python3 scripts/clients/tools.py $(TARGET_DIR)/debug || [ $$? = 77 ])
+	$(if $(ARGS),,python3 scripts/clients/transactions.py $(TARGET_DIR)/debug || [ $$? = 77 ])
 
 test-kafka: deps ## compare answers with a real Kafka broker, and migrate from it
 	cargo build --locked --workspace --bins
@@ -102,6 +103,10 @@ bench-http: build ## the HTTP API beside gRPC, about two minutes
 # The peers' software comes by the package managers that are there, into the user's cache directory.
 bench-peers: dist ## the same load on Quipu, NATS JetStream and Kafka, about half an hour
 	python3 scripts/peers $(ARGS)
+
+# With BINARIES=FOLDER it measures that quipud, and builds nothing.
+bench-transactions: $(if $(BINARIES),,dist) ## transactions on Quipu and Kafka, about five minutes
+	python3 -B scripts/peers/transaction_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
 
 microbench: deps ## micro-benchmarks of single functions
 	cargo bench --locked --workspace --bench '*' $(ARGS)

@@ -3,21 +3,29 @@ import java.io.InputStreamReader;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.concurrent.Callable;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
+import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.locks.LockSupport;
 
 import kafka.tools.StorageTool;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
+import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 import org.apache.kafka.tools.ConsumerPerformance;
 import org.apache.kafka.tools.ProducerPerformance;
@@ -34,6 +42,8 @@ import org.apache.kafka.tools.ProducerPerformance;
 public final class KafkaLoad {
     private static final short REPLICAS = 3;
     private static final long READY_NANOS = 120_000_000_000L;
+    private static final int TRANSACTION_RECORDS = 10;
+    private static final ExecutorService THREADS = Executors.newCachedThreadPool();
 
     public static void main(String[] arguments) throws Exception {
         // Numbers are read by a program.
@@ -48,10 +58,12 @@ public final class KafkaLoad {
                 String[] rest = Arrays.copyOfRange(words, 1, words.length);
                 switch (words[0]) {
                     case "format" -> format(rest);
-                    case "create" -> create(admin, topic);
+                    case "create" -> create(admin, topic, Integer.parseInt(words[1]));
                     case "produce" -> produce(Integer.parseInt(words[1]), rest);
                     case "end" -> end(admin, topic);
                     case "paced" -> paced(servers, topic, Path.of(words[1]), words);
+                    case "transact" -> transact(servers, topic, Path.of(words[1]), words);
+                    case "visible" -> visible(servers, topic, Path.of(words[1]), words);
                     case "consume" -> ConsumerPerformance.main(rest);
                     default -> throw new IllegalArgumentException(line);
                 }
@@ -71,7 +83,7 @@ public final class KafkaLoad {
     }
 
     /** Waits for the brokers to find each other. */
-    private static void create(Admin admin, String topic) throws Exception {
+    private static void create(Admin admin, String topic, int partitions) throws Exception {
         long deadline = System.nanoTime() + READY_NANOS;
         while (admin.describeCluster().nodes().get().size() < REPLICAS) {
             if (System.nanoTime() > deadline) {
@@ -79,7 +91,7 @@ public final class KafkaLoad {
             }
             Thread.sleep(100);
         }
-        admin.createTopics(List.of(new NewTopic(topic, 1, REPLICAS))).all().get();
+        admin.createTopics(List.of(new NewTopic(topic, partitions, REPLICAS))).all().get();
     }
 
     /** Starts the tool in so many threads, each with a producer of its own. */
@@ -136,6 +148,96 @@ public final class KafkaLoad {
             throw errors.get(0);
         }
         tell(nanos);
+    }
+
+    /** So many producers commit one transaction after the other. */
+    private static void transact(String servers, String topic, Path file, String[] words)
+            throws Exception {
+        // Kafka takes seconds to create its transaction log, which is no part of the warm-up.
+        transactional(servers, "first").close();
+        long warm = System.nanoTime() + Long.parseLong(words[2]) * 1_000_000_000L;
+        long span = Long.parseLong(words[3]) * 1_000_000_000L;
+        List<byte[]> values = values(file);
+        List<Long> commits = Collections.synchronizedList(new ArrayList<>());
+        Callable<Void> load = () -> {
+            try (var producer = transactional(servers, Thread.currentThread().getName())) {
+                while (System.nanoTime() < warm + span) {
+                    begin(producer, topic, values);
+                    producer.commitTransaction();
+                    commits.add(System.nanoTime());
+                }
+            }
+            return null;
+        };
+        for (var ended : THREADS.invokeAll(Collections.nCopies(Integer.parseInt(words[4]), load))) {
+            ended.get();
+        }
+        // The span before the measured one shows whether the warm-up was long enough.
+        for (long start : List.of(warm - span, warm)) {
+            long count = commits.stream().filter(at -> at >= start && at < start + span).count();
+            System.out.println("per_s " + count * 1e9 / span);
+        }
+    }
+
+    /** Measures from the call that commits until a waiting consumer has the whole transaction. */
+    private static void visible(String servers, String topic, Path file, String[] words)
+            throws Exception {
+        List<byte[]> values = values(file);
+        List<Long> nanos = new ArrayList<>();
+        ByteArrayDeserializer bytes = new ByteArrayDeserializer();
+        Map<String, Object> settings =
+            Map.of("bootstrap.servers", servers, "isolation.level", "read_committed");
+        try (var producer = transactional(servers, "visible");
+                var consumer = new KafkaConsumer<>(settings, bytes, bytes)) {
+            // The consumer starts behind all earlier records, whose markers may still be under way.
+            consumer.assign(List.of(new TopicPartition(topic, 0), new TopicPartition(topic, 1)));
+            producer.beginTransaction();
+            for (TopicPartition it : consumer.assignment()) {
+                var sent = producer.send(new ProducerRecord<>(topic, it.partition(), null, null));
+                consumer.seek(it, sent.get().offset() + 1);
+            }
+            producer.commitTransaction();
+            long warm = System.nanoTime() + Long.parseLong(words[2]) * 1_000_000_000L;
+            long end = warm + Long.parseLong(words[3]) * 1_000_000_000L;
+            while (System.nanoTime() < end) {
+                Future<Long> arrival = THREADS.submit(() -> {
+                    for (int count = 0; count < TRANSACTION_RECORDS; ) {
+                        count += consumer.poll(Duration.ofSeconds(1)).count();
+                    }
+                    return System.nanoTime();
+                });
+                begin(producer, topic, values);
+                producer.flush();
+                long start = System.nanoTime();
+                producer.commitTransaction();
+                long took = arrival.get() - start;
+                if (took < 0) {
+                    throw new IllegalStateException("records were read before their commit");
+                } else if (start >= warm) {
+                    nanos.add(took);
+                }
+            }
+        }
+        tell(nanos);
+    }
+
+    /** Begins a transaction, and sends its records to partitions 0 and 1 in turns. */
+    private static void begin(
+            KafkaProducer<byte[], byte[]> producer, String topic, List<byte[]> values) {
+        producer.beginTransaction();
+        for (int number = 0; number < TRANSACTION_RECORDS; number++) {
+            byte[] value = values.get(ThreadLocalRandom.current().nextInt(values.size()));
+            producer.send(new ProducerRecord<>(topic, number % 2, null, value));
+        }
+    }
+
+    /** It keeps the default linger: a commit or flush ends that, with one batch a partition. */
+    private static KafkaProducer<byte[], byte[]> transactional(String servers, String id) {
+        ByteArraySerializer bytes = new ByteArraySerializer();
+        Map<String, Object> settings = Map.of("bootstrap.servers", servers, "transactional.id", id);
+        var producer = new KafkaProducer<>(settings, bytes, bytes);
+        producer.initTransactions();
+        return producer;
     }
 
     private static KafkaProducer<byte[], byte[]> producer(String servers) {

@@ -4,10 +4,13 @@ load tools."""
 from __future__ import annotations
 
 import random
+import re
 import string
 import subprocess
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -77,13 +80,8 @@ class Brokers:
 
     def run(self, workload: Workload, times: Times, folder: Path) -> Figures:
         times = replace(times, warmup=max(times.warmup, WARMUP_SECONDS_MIN))
-        values = folder / "values"
-        values.write_text("\n".join(random_values(workload.record_bytes)))
-        ports = free_ports(3 * SERVERS)
-        addresses = ",".join(f"127.0.0.1:{port}" for port in ports[:SERVERS])
-        with Servers(folder) as servers, Tools(self._java, addresses, values) as tools:
-            self.start(servers, ports, tools)
-            tools.ask("create")
+        with self.running(folder, workload.record_bytes) as (servers, tools):
+            tools.ask("create", 1)
             if workload.kind == "paced":
                 return tools.latencies("paced", times, PACE)
             if workload.kind == "read":
@@ -92,6 +90,16 @@ class Brokers:
                 return measure_reads(servers, lambda: tools.read(times.records), times)
             tools.produce(times.records_max())
             return measure_appends(servers, tools.count, workload, times)
+
+    @contextmanager
+    def running(self, folder: Path, record_bytes: int) -> Iterator[tuple[Servers, Tools]]:
+        values = folder / "values"
+        values.write_text("\n".join(random_values(record_bytes)))
+        ports = free_ports(3 * SERVERS)
+        addresses = ",".join(f"127.0.0.1:{port}" for port in ports[:SERVERS])
+        with Servers(folder) as servers, Tools(self._java, addresses, values) as tools:
+            self.start(servers, ports, tools)
+            yield servers, tools
 
     def start(self, servers: Servers, ports: list[int], tools: Tools) -> None:
         """Starts the servers; the first ports are those for clients."""
@@ -185,6 +193,11 @@ class Tools:
 
     def latencies(self, kind: str, times: Times, *rest: object) -> Figures:
         return percentiles(self.ask(kind, self._values, times.warmup, times.seconds, *rest))
+
+    def transactions(self, times: Times) -> list[float]:
+        """Transactions a second at the end of the warm-up, and after it."""
+        output = self.ask("transact", self._values, times.warmup, times.seconds, PRODUCERS)
+        return [float(rate) for rate in re.findall(r"^per_s (.+)$", output, re.M)]
 
     def read(self, records: int) -> float:
         """The seconds it took, without joining a group."""
