@@ -177,11 +177,26 @@ def test_an_atomic_append_is_stored_once_or_leaves_nothing_to_see(cluster, conne
     assert cluster.send("GET", "events", id=accounts + "refused", topics=accounts).status == 404
 
 
+def test_a_repeat_by_ids_succeeds_although_an_expected_key_has_changed(cluster):
+    guards, events, client = (
+        cluster.topic(1),
+        cluster.topic(1, ids="unique"),
+        Blocking(cluster.urls),
+    )
+    parts = [Part(events, NewEvent("t", id="1")), Part(guards, key="k", expected_version=0)]
+    client.append_atomic(parts)
+    client.append(guards, NewEvent("t"), key="k")
+    assert client.append_atomic(parts)[0]["events"][0]["duplicate"]
+
+
 def test_an_event_is_committed_with_its_results(cluster, connect):
     source, copies, client = cluster.topic(1), cluster.topic(1), connect()
     client.append_atomic([Part(source, numbers(5))])
     for count in [2, 3]:
         client.copy(source, copies, count, group=source)
+    commit = {"offsets": [{"topic": source, "partition": 0, "offset": 5}]}
+    repeat = {"parts": [{"topic": copies, "events": [4]}], "group": source, "commit": commit}
+    assert cluster.send("POST", "append", repeat).json()["code"] == "OFFSET_REGRESSION"
     assert data(client.read(copies)) == [0, 1, 2, 3, 4]
 
 

@@ -12,6 +12,7 @@ use quipu_proto::v1::transactions_client::TransactionsClient;
 use crate::append::conflict_or;
 use crate::calls::Target;
 use crate::producer::partition_of;
+use crate::routing::Lookup;
 use crate::{
     AppendError, AppendOptions, AppendRecord, CallError, Client, Compression, GroupOffset,
     KeyVersion, Outcome, ProduceRecord, ProducerIdentity,
@@ -189,11 +190,7 @@ impl Client {
             let reason = format!("an atomic append has at most {} MiB", BYTES_MAX >> 20);
             return Err(AppendError::InvalidRecords(reason));
         }
-        // Any node would do; the leader of a part saves a call between nodes.
-        let target = request
-            .parts
-            .first()
-            .map_or(Target::Any, |part| Target::Leader(part.topic.clone(), part.partition));
+        let target = self.target_of(&request);
         let response = self.shared.call(&target, self.shared.call_policy(true), |connection| {
             let mut client = TransactionsClient::new(connection.channel)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -206,6 +203,20 @@ impl Client {
             records[index] = (partition, response.offsets.get(at).copied());
         }
         Ok(AtomicAppended { records, duplicate: response.duplicate })
+    }
+
+    /// Any node would do, but the leader of a part saves a call between nodes. A leader that lacks
+    /// a partition is retried as if it lagged, so an unknown partition goes to any node.
+    fn target_of(&self, request: &v1::AppendAtomicRequest) -> Target {
+        let offsets = request.commit.iter().flat_map(|commit| &commit.offsets);
+        let parts = request.parts.iter().map(|part| (&part.topic, part.partition));
+        let all_exist = parts.chain(offsets.map(|offset| (&offset.topic, offset.partition))).all(
+            |(topic, partition)| {
+                matches!(self.shared.routing().leader(topic, partition), Lookup::Leader(_))
+            },
+        );
+        let first = request.parts.first().filter(|_| all_exist);
+        first.map_or(Target::Any, |part| Target::Leader(part.topic.clone(), part.partition))
     }
 
     async fn split(

@@ -28,7 +28,7 @@
 //! # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
 //! let seen = client.fetch("account", 0, 0, FetchOptions::default()).await?;
 //! let condition =
-//!     AppendOptions { expect_end_offset: Some(seen.high_watermark), ..Default::default() };
+//!     AppendOptions { expect_end_offset: Some(seen.next_offset), ..Default::default() };
 //! match client.append("account", 0, vec![AppendRecord::new("-30")], condition).await {
 //!     Ok(appended) => println!("at {:?}", appended.base_offset),
 //!     Err(AppendError::EndOffsetConflict { end_offset, .. }) => println!("now {end_offset}"),

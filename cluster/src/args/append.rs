@@ -77,7 +77,7 @@ pub(crate) struct AppendArgs {
     #[arg(long, value_name = "VERSION", requires = "keyed")]
     pub(crate) expect_version: Option<u64>,
     /// How long to try to append a record, up to 24h, or `unlimited`. If given, also how long to
-    /// wait for the cluster [default: 2m]
+    /// wait for the cluster [default: 2m; 30s with --atomic or a condition]
     #[arg(long, value_name = "TIME", value_parser = values::delivery_timeout)]
     pub(crate) delivery_timeout: Option<Duration>,
     /// How long to wait for a batch to fill, in milliseconds
@@ -153,6 +153,11 @@ impl std::str::FromStr for HeaderArg {
 }
 
 impl AppendArgs {
+    /// Whether all records go into one atomic or conditional append.
+    pub(crate) fn is_one_call(&self) -> bool {
+        self.atomic.is_on || self.expect_end.is_some() || self.expect_version.is_some()
+    }
+
     pub(crate) fn form(&self) -> InputArg {
         if self.cloudevents { InputArg::Cloudevents } else { self.input.unwrap_or(InputArg::Lines) }
     }

@@ -42,7 +42,9 @@ async fn measure(client: &Client, topic: &str, args: &ConditionalBenchArgs) -> a
     while started.elapsed() < Duration::from_secs(args.seconds) {
         let begun = Instant::now();
         let event = |key: &str| {
-            AppendRecord::from(NewEvent::new("/bench", "paid").subject(key).json(r#"{"amount":9}"#))
+            AppendRecord::from(
+                NewEvent::new("/bench", "paid").subject(key.to_owned()).json(r#"{"amount":9}"#),
+            )
         };
         let version = latencies.count();
         if args.transfer {

@@ -12,14 +12,14 @@ use std::time::Duration;
 use anyhow::Context as _;
 use bytes::Bytes;
 use quipu_client::{
-    AppendRecord, Client, Compression, ProduceRecord, Producer, ProducerConfig, Topic,
+    AppendRecord, Client, ClientConfig, Compression, ProduceRecord, Producer, ProducerConfig, Topic,
 };
 use tokio::io::{AsyncBufRead, BufReader};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::versions::{append_if, version_after};
 use crate::args::{AppendArgs, CompressionArg, GlobalArgs, InputArg};
-use crate::commands::{connect, is_json, offsets};
+use crate::commands::{connect_with, is_json, nodes, offsets};
 use crate::deliveries::{Deliveries, OffsetSpan, STALL_REPORT_AFTER, Summary, Tally};
 use crate::failure::{self, CommandError, usage};
 use crate::input::{Input, InputError, Parsed, Placement, record_of};
@@ -53,7 +53,7 @@ pub(super) async fn run(global: &GlobalArgs, args: AppendArgs) -> anyhow::Result
         client = connect_with_retry(global, &args) => client?,
         () = interrupts.next() => return Err(CommandError::Interrupted.into()),
     };
-    if !args.atomic.is_on && args.expect_end.is_none() && args.expect_version.is_none() {
+    if !args.is_one_call() {
         return append_all(global, &client, &topic, records, interrupts).await;
     }
     let appending = async {
@@ -103,7 +103,11 @@ async fn connect_with_retry(
 /// per line.
 async fn connect_once(global: &GlobalArgs, args: &AppendArgs) -> anyhow::Result<(Client, Topic)> {
     let connecting = async {
-        let client = connect(global).await?;
+        let mut config = ClientConfig::new(nodes(global)?);
+        if let Some(timeout) = args.delivery_timeout.filter(|_| args.is_one_call()) {
+            config.retry_timeout = timeout.min(Duration::from_hours(24));
+        }
+        let client = connect_with(global, config).await?;
         match args.partition {
             Some(partition) => {
                 offsets::partitions(&client, &args.topic, &[partition]).await?;

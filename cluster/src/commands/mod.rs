@@ -95,9 +95,11 @@ fn cluster_dir(global: &GlobalArgs) -> ClusterDir {
 
 /// Connects to the cluster that the global options select, adding a hint to common errors.
 async fn connect(global: &GlobalArgs) -> anyhow::Result<Client> {
-    let nodes = nodes(global)?;
-    let connected =
-        Client::connect_with(ClientConfig::new(nodes), crate::login::options(global).await?).await;
+    connect_with(global, ClientConfig::new(nodes(global)?)).await
+}
+
+async fn connect_with(global: &GlobalArgs, config: ClientConfig) -> anyhow::Result<Client> {
+    let connected = Client::connect_with(config, crate::login::options(global).await?).await;
     if matches!(connected, Err(ConnectError::InvalidConfig(_))) {
         return Ok(connected?);
     }

@@ -233,7 +233,7 @@ impl Reader {
                 if progress_at.elapsed() > PROGRESS_TIMEOUT {
                     anyhow::ensure!(
                         fetched.high_watermark <= next,
-                        "an open transaction holds {}/{} back at offset {next}; see `quipu \
+                        "an open transaction holds {}/{} back; see `quipu \
                          transaction ls`, or wait for it with --follow",
                         self.topic,
                         self.partition

@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::args::{GlobalArgs, TransactionCommand};
 use crate::commands::group::partitions_text;
 use crate::commands::{connect, is_json};
-use crate::output::table::{Column, table};
+use crate::output::table::{Column, NONE, table};
 use crate::output::{print, print_json, print_line};
 
 pub(super) async fn run(global: &GlobalArgs, command: TransactionCommand) -> anyhow::Result<()> {
@@ -48,7 +48,11 @@ async fn list(global: &GlobalArgs) -> anyhow::Result<()> {
             id.unwrap_or_else(|| "(atomic append)".to_owned()),
             it.state,
             format!("{} s", it.age_ms / 1_000),
-            format!("{} s", it.timeout_ms / 1_000),
+            if it.timeout_ms == 0 {
+                NONE.to_owned()
+            } else {
+                format!("{} s", it.timeout_ms / 1_000)
+            },
             partitions_text(&Vec::from_iter(partitions)),
         ]
     });

@@ -28,3 +28,20 @@ fn an_aggregate_is_changed_and_read_by_its_key() {
     let refused = local.fail(&["read", "plain", "--key", "o-7"], "");
     assert!(refused.contains("does not index its keys"), "{refused}");
 }
+
+#[test]
+fn an_atomic_append_changes_all_its_keys_or_none() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&["topic", "create", "ledger", "-p", "4", "--set", "keys=indexed"], "");
+    let atomic = ["append", "ledger", "-K", ":", "--atomic", "--delivery-timeout", "unlimited"];
+    let with = |more: &[&'static str]| [&atomic[..], more].concat();
+    let transfer = "ada:-30\nbob:+30\n";
+    local.succeed(&with(&["--expect", "ada@0"]), transfer);
+    let conflict = local.fail(&with(&["--expect", "ada@0"]), transfer);
+    assert!(conflict.contains("has version 1"), "{conflict}");
+    // A retry of this error would never end.
+    let unknown = local.fail(&with(&["--group", "g", "--commit", "ledger:9@0"]), transfer);
+    assert!(unknown.contains("4 partitions"), "{unknown}");
+    assert_eq!(local.succeed(&["read", "ledger", "--key", "bob", "-f", "%v %s"], ""), "1 +30");
+}

@@ -155,22 +155,34 @@ impl Reader {
     pub fn next_page(&mut self, limit: usize, wait: Duration) -> BoxFuture<'_, ApiResult<Page>> {
         Box::pin(async move {
             let deadline = Instant::now() + wait;
+            let mut pause = Duration::from_millis(2);
             loop {
                 self.refresh().boxed().await?;
-                let records = self.fetch_page(limit).boxed().await?;
+                let before = self.cursor.offsets.clone();
+                let records = self.fetch_page(limit, wait.is_zero()).boxed().await?;
+                let held_back =
+                    self.behind.first().copied().filter(|_| before == self.cursor.offsets);
                 if !wait.is_zero() {
                     self.watch();
                 }
                 if !records.is_empty() || Instant::now() >= deadline {
                     let events = self.session.decode(records).await?;
-                    let LeftOut { warnings, undecided_count } =
+                    let LeftOut { mut warnings, undecided_count } =
                         std::mem::take(&mut *self.left_out.lock());
+                    if let Some(partition) = held_back.filter(|_| wait.is_zero()) {
+                        let name = format!("{}/{partition}", self.topic.name());
+                        warnings
+                            .insert(partition, format!("an open transaction holds {name} back"));
+                    }
                     let (has_more, warnings) =
                         (!self.behind.is_empty(), warnings.into_values().collect());
                     return Ok(Page { events, has_more, warnings, undecided_count });
                 }
                 if self.behind.is_empty() {
                     self.wait_for_records(deadline).await;
+                } else if held_back.is_some() {
+                    sleep_until(deadline.min(Instant::now() + pause)).await;
+                    pause = limits::MARKER_WAIT.min(pause * 2);
                 }
             }
         })
@@ -219,7 +231,12 @@ impl Reader {
         }
     }
 
-    async fn fetch_page(&mut self, limit: usize) -> ApiResult<Vec<ConsumedRecord>> {
+    /// A reader that waits does so without the permits, and so not for markers on the leader.
+    async fn fetch_page(
+        &mut self,
+        limit: usize,
+        awaits_markers: bool,
+    ) -> ApiResult<Vec<ConsumedRecord>> {
         if self.behind.is_empty() {
             return Ok(Vec::new());
         }
@@ -234,7 +251,8 @@ impl Reader {
             let event_bytes = usize::checked_div(bytes, records.len()).unwrap_or(EVENT_BYTES);
             let wanted = ((limit - records.len()) * event_bytes).min(limits::PAGE_BYTES_MAX);
             let share = wanted.div_ceil(round.len());
-            let fetches = stream::iter(round).map(|at| fetch(session, topic, filter, at, share));
+            let fetches = stream::iter(round)
+                .map(|at| fetch(session, topic, filter, at, share, awaits_markers));
             let mut fetches = fetches.buffered(limits::GATEWAY_CALLS_AT_ONCE);
             let mut has_moved = false;
             while let Some((partition, fetched)) = fetches.next().await.transpose()? {
@@ -280,9 +298,11 @@ async fn fetch(
     filter: &str,
     (partition, offset): (u32, u64),
     bytes: usize,
+    awaits_markers: bool,
 ) -> ApiResult<(u32, Fetched)> {
     let max_bytes = u32::try_from(bytes.max(EVENT_BYTES)).unwrap_or(u32::MAX);
-    let options = FetchOptions { max_bytes, ..FetchOptions::default() };
+    let options =
+        FetchOptions { min_bytes: (!awaits_markers).into(), max_bytes, ..FetchOptions::default() };
     let fetched = session.client.fetch_where((topic.name(), partition), offset, filter, options);
     match fetched.await.converted() {
         Err(error) if error.code == ErrorCode::OffsetOutOfRange => {

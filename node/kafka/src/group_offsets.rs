@@ -221,7 +221,10 @@ fn coordinator(ctx: &RequestContext, key_type: i8, key: &str) -> Found {
         ctx.allow(Operation::Describe, access::group(&group)).map_err(refused)?;
         cluster_node.coordinator_of(&group)
     } else {
-        let id = names::transactional_id(key).map_err(refused)?;
+        // librdkafka silently retries all but this error.
+        let invalid =
+            |error: ApiError| (ResponseError::TransactionalIdAuthorizationFailed, error.message);
+        let id = names::transactional_id(key).map_err(invalid)?;
         ctx.allow(Operation::Describe, access::transactional_id(&id)).map_err(refused)?;
         cluster_node.transaction_coordinator(&Owner::Kafka(id))
     };

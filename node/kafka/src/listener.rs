@@ -70,8 +70,8 @@ fn ready(ctx: &RequestContext) -> Result<(), String> {
         Ok(())
     } else {
         Err(format!(
-            "they need feature level {needed}, which is not finalized yet: when every node runs a \
-             build that speaks it, run `quipu upgrade finalize`"
+            "they need feature level {needed}, and this node is at {level}: it is still starting, \
+             or the upgrade awaits `quipu upgrade finalize`"
         ))
     }
 }

@@ -83,11 +83,11 @@ pub(super) async fn handle(
         let mut responses =
             join_all(topics.into_iter().map(|topic| answer_topic(&ctx, topic))).await;
         for response in responses.iter_mut().flat_map(|topic| &mut topic.partition_responses) {
-            // Older clients lack this error, and abort after the other.
+            // Older clients lack this error. After the other they abort and renew their epoch.
             if request.version < 11
                 && response.error_code == ResponseError::TransactionAbortable.code()
             {
-                response.error_code = ResponseError::PolicyViolation.code();
+                response.error_code = ResponseError::UnknownProducerId.code();
             }
         }
         let throttle_ms = super::session::throttle_ms(&ctx, Meter::BytesIn);

@@ -37,7 +37,7 @@ pub(super) async fn append(
             + key.iter().chain(&value).map(|it| it.len()).sum::<usize>();
         ensure!(
             bytes <= quipu_batch::BATCH_BYTES_MAX,
-            "from line {line} on there is more than an atomic append holds; nothing was appended"
+            "from line {line} on the atomic append exceeds 32 MiB; nothing was appended"
         );
         let topic = topic.unwrap_or_else(|| args.topic.clone());
         topics.push(topic.clone());

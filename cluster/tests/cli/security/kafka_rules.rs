@@ -52,8 +52,9 @@ impl Table {
         assert!(Box::pin(send(None)).await.is_err(), "{name} is served without a login");
         let is_denied = async || {
             let response = format!("{:?}", send(Some("ann")).await.unwrap());
+            let response = response.replace("partition_error_code", "error_code");
             // Codes 29 to 31 and 53: authorization failed.
-            (29..=31).chain([53]).any(|code| response.contains(&format!("error_code: {code}")))
+            (29..=31).chain([53]).any(|code| response.contains(&format!(" error_code: {code}")))
         };
         Box::pin(check_needs(&self.owner, name, needs, is_denied)).await;
         self.decided.insert(R::KEY);

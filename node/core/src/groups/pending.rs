@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use super::classic::{ClassicCommitter, ClassicOutcome};
 use super::snapshot::{USAGE_VERSION, read_offsets, write_offsets};
-use super::{CommitOffsets, GroupOffset, GroupOutcome, GroupTable, KafkaFields, offset_bytes};
+use super::{
+    CommitOffsets, GroupOffset, GroupOutcome, GroupTable, KafkaFields, OffsetCommit, offset_bytes,
+};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{GroupName, ProducerEpoch, ProducerId, TopicName};
 use crate::limits::{PENDING_OFFSET_BYTES_MAX, PRODUCERS_MAX, TRANSACTIONS_ACTIVE_MAX};
@@ -57,18 +59,34 @@ impl GroupTable {
             None => self.may_commit(commit)?,
         }
         let offsets = self.check_offsets(commit, commit.reset)?;
-        let commits = &mut self.pending.commits;
-        let is_ahead = |other: &PendingCommit| {
-            let is_later = |(key, own): (_, &GroupOffset)| {
-                other.offsets.get(key).is_some_and(|other| other.offset > own.offset)
-            };
-            other.group == commit.group && offsets.iter().any(is_later)
+        // An atomic append that advances nothing has processed its events a second time.
+        let is_stored = |((topic, partition), own): (&(TopicName, u32), &GroupOffset)| {
+            self.offset(&commit.group, topic, *partition).is_some_and(|it| it.offset == own.offset)
         };
+        if !commit.reset
+            && offsets.iter().all(is_stored)
+            && let Some(OffsetCommit { topic, partition, offset, .. }) =
+                commit.offsets.first().cloned()
+        {
+            return Err(GroupOutcome::Regression { topic, partition, committed: offset });
+        }
+        let commits = &mut self.pending.commits;
+        let overlaps = |other: &PendingCommit| {
+            other.group == commit.group && offsets.keys().any(|key| other.offsets.contains_key(key))
+        };
+        let is_same = |other: &PendingCommit| {
+            other.transaction == *transaction
+                && other.group == commit.group
+                && positions(&other.offsets).eq(positions(&offsets))
+        };
+        if !commit.reset && commits.iter().any(is_same) {
+            return Ok(());
+        }
         let all = commits.iter().flat_map(|pending| &pending.offsets).chain(&offsets);
         let bytes: usize = all.map(|(key, offset)| offset_bytes(key, offset)).sum();
         if commits.len() >= TRANSACTIONS_ACTIVE_MAX
             || bytes > PENDING_OFFSET_BYTES_MAX
-            || !commit.reset && commits.iter().any(is_ahead)
+            || !commit.reset && commits.iter().any(overlaps)
         {
             return Err(GroupOutcome::OffsetsPending);
         }
@@ -164,4 +182,8 @@ impl StageOffsets {
         }
         Ok(StageOffsets { transaction, commit, classic })
     }
+}
+
+fn positions(offsets: &Offsets) -> impl Iterator<Item = (&(TopicName, u32), u64)> {
+    offsets.iter().map(|(partition, at)| (partition, at.offset))
 }

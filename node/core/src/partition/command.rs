@@ -7,17 +7,18 @@
 //!
 //! The layout is in `docs/formats/commands.md`.
 
+mod maintenance;
+
 use std::ops::Range;
 
 use bytes::Bytes;
 
+pub use self::maintenance::{AdvanceStart, IndexKeys, Trim};
 use super::TransactionStep;
 use super::ids::BatchIds;
 use super::keys::{BatchKeys, ExpectedVersion, KeyHash, RecordCondition};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::limits::{
-    ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, EXPECTED_VERSIONS_MAX, KEYED_RECORDS_MAX, OFFSET_MAX,
-};
+use crate::limits::{ENTRY_BATCHES_MAX, ENTRY_BYTES_MAX, EXPECTED_VERSIONS_MAX, KEYED_RECORDS_MAX};
 use crate::time::EntryTime;
 
 const VERSION: u8 = 1;
@@ -95,40 +96,6 @@ pub struct AppendBatch {
     pub on_disk: bool,
     /// Known since [`TRANSACTIONS`](crate::features::FeatureLevel::TRANSACTIONS).
     pub step: Option<Box<TransactionStep>>,
-}
-
-/// Moves the log start to a checkpoint.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AdvanceStart {
-    /// The leader's clock when it proposed the command.
-    pub time: EntryTime,
-    /// The Raft index of the checkpoint. An index that is not a checkpoint above the log start,
-    /// such as 0, moves nothing, but the entry's time may still trigger a new checkpoint.
-    pub checkpoint_index: u64,
-}
-
-/// Deletes all records before an offset.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Trim {
-    /// The leader's clock when it proposed the command.
-    pub time: EntryTime,
-    /// The new first readable offset. Ignored if it is not above the log start, or is beyond the
-    /// end.
-    pub before: u64,
-}
-
-/// The keys of the next records that the key index lacks. Known since
-/// [`KEYS_ON_DISK`](crate::features::FeatureLevel::KEYS_ON_DISK).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct IndexKeys {
-    /// The leader's clock when it proposed the command.
-    pub time: EntryTime,
-    /// The command is ignored unless the index ends here.
-    pub keys_end: u64,
-    /// The offset of the first record: `keys_end`, or the log start if that is later.
-    pub base_offset: u64,
-    /// The key of each record; at most [`KEYED_RECORDS_MAX`].
-    pub keys: Vec<Option<KeyHash>>,
 }
 
 impl LogCommand {
@@ -431,81 +398,12 @@ impl AppendBatch {
     }
 }
 
-impl AdvanceStart {
-    /// The payload of the Raft entry.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let mut writer = Writer::with_capacity(18);
-        writer.u8(VERSION);
-        writer.u8(KIND_ADVANCE_START);
-        writer.u64(self.time.0);
-        writer.u64(self.checkpoint_index);
-        writer.finish()
-    }
-
-    fn read(reader: &mut Reader) -> Result<AdvanceStart, DecodeError> {
-        Ok(AdvanceStart { time: EntryTime(reader.u64()?), checkpoint_index: reader.u64()? })
-    }
-}
-
-impl Trim {
-    /// The payload of the Raft entry.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let mut writer = Writer::with_capacity(18);
-        writer.u8(VERSION);
-        writer.u8(KIND_TRIM);
-        writer.u64(self.time.0);
-        writer.u64(self.before);
-        writer.finish()
-    }
-
-    fn read(reader: &mut Reader) -> Result<Trim, DecodeError> {
-        Ok(Trim { time: EntryTime(reader.u64()?), before: reader.u64()? })
-    }
-}
-
-impl IndexKeys {
-    /// The payload of the Raft entry.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let mut writer = Writer::with_capacity(30 + self.keys.len() * KeyHash::BYTES);
-        writer.u8(VERSION);
-        writer.u8(KIND_INDEX_KEYS);
-        writer.u64(self.time.0);
-        writer.u64(self.keys_end);
-        writer.u64(self.base_offset);
-        writer
-            .list(&self.keys, KEYED_RECORDS_MAX, |writer, key| KeyHash::write_option(*key, writer));
-        writer.finish()
-    }
-
-    /// The offset after the last record.
-    #[must_use]
-    pub fn end(&self) -> u64 {
-        self.base_offset + u64::try_from(self.keys.len()).expect("a usize fits 64 bits")
-    }
-
-    fn read(reader: &mut Reader) -> Result<IndexKeys, DecodeError> {
-        let command = IndexKeys {
-            time: EntryTime(reader.u64()?),
-            keys_end: reader.u64()?,
-            base_offset: reader.u64()?,
-            keys: reader.list(KEYED_RECORDS_MAX, KeyHash::BYTES, KeyHash::read_option)?,
-        };
-        if (command.keys_end..=OFFSET_MAX).contains(&command.base_offset) {
-            Ok(command)
-        } else {
-            Err(reader.invalid("an offset is out of range"))
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::limits::OFFSET_MAX;
 
     prop_compose! {
         fn any_batch()(
@@ -589,7 +487,7 @@ mod tests {
 
     #[test]
     fn a_command_of_a_newer_build_is_distinguished_from_a_damaged_one() {
-        let newer = LogCommand::decode(Bytes::from_static(&[4, 1])).expect_err("version 4");
+        let newer = LogCommand::decode(Bytes::from_static(&[5, 1])).expect_err("version 5");
         assert!(newer.needs_newer_build());
         let kind = LogCommand::decode(Bytes::from_static(&[1, 9])).expect_err("kind 9");
         assert!(kind.needs_newer_build());

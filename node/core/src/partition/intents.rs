@@ -31,6 +31,8 @@ pub struct Intent {
     pub time: EntryTime,
     /// `None` for a part of an atomic append that only expects versions.
     pub base_offset: Option<u64>,
+    /// Tells a retry of an atomic append's part from a part with other content; else 0.
+    pub(super) fingerprint: u64,
     pub(super) heads: KeyTable,
     /// How many of `heads` had no record before.
     pub(super) new_key_count: u64,
@@ -98,7 +100,14 @@ impl OpenTransactions {
             own.and_then(|own| open(own.session.producer).filter(|open| open.rank() <= own.rank()));
         let by_keys = batch.named_keys().filter_map(|key| self.holder_of(key));
         let by_ids = batch.named_ids().filter_map(|id| open(self.ids.get(&id)?.0));
-        earlier.into_iter().chain(by_keys).chain(by_ids).find(|holder| Some(*holder) != own)
+        // Its sender can't have read the records of an open transaction.
+        let by_end = batch.expect_end_offset.and(self.oldest()).map(|oldest| &oldest.transaction);
+        earlier
+            .or(by_end)
+            .into_iter()
+            .chain(by_keys)
+            .chain(by_ids)
+            .find(|holder| Some(*holder) != own)
     }
 
     /// The keys whose heads change if the producer's transaction commits.
@@ -167,6 +176,7 @@ impl Intent {
         self.transaction.write(&mut writer);
         writer.u64(self.time.0);
         writer.option(self.base_offset, Writer::u64);
+        writer.u64(self.fingerprint);
         writer.bytes(&self.heads.encode());
         writer.u64(self.new_key_count);
         writer
@@ -183,6 +193,7 @@ impl Intent {
             transaction: Transaction::read(&mut reader)?,
             time: EntryTime(reader.u64()?),
             base_offset: reader.option(Reader::u64)?,
+            fingerprint: reader.u64()?,
             heads: KeyTable::decode(reader.bytes(INTENT_BYTES_MAX)?)?,
             new_key_count: reader.u64()?,
             expected: reader.list(EXPECTED_VERSIONS_MAX, KeyHash::BYTES, KeyHash::read)?,

@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::batch::EntryChanges;
 use super::batch_facts::{BatchFacts, batch_facts};
@@ -111,9 +112,14 @@ impl PartitionState {
     ) -> Option<BatchOutcome> {
         let is_atomic = transaction.id.is_none();
         let open = &self.transactions.open;
-        // An atomic append has one batch for each partition, so its name identifies a retry.
+        // An atomic append has one batch for each partition, and needs no sequence.
         if let Some(first) = open.of(transaction.session.producer).filter(|_| is_atomic) {
-            return Some(BatchOutcome::Duplicate { base_offset: first.base_offset });
+            let retry = BatchOutcome::Duplicate { base_offset: first.base_offset };
+            return Some(if first.fingerprint == fingerprint(batch) {
+                retry
+            } else {
+                BatchOutcome::Locked
+            });
         }
         let has_room = open.has_room_for(transaction, batch);
         let facts = if is_atomic && batch.bytes.is_empty() {
@@ -178,6 +184,7 @@ impl PartitionState {
             transaction: transaction.clone(),
             time,
             base_offset: has_records.then_some(base_offset),
+            fingerprint: if transaction.id.is_none() { fingerprint(batch) } else { 0 },
             heads: KeyTable::default(),
             new_key_count: 0,
             expected: Vec::new(),
@@ -306,4 +313,11 @@ impl Aborted {
         };
         reader.finish().map(|()| aborted)
     }
+}
+
+/// Hashes a batch's records and conditions. Its header is left out, since a retry has a later time.
+fn fingerprint(batch: &AppendBatch) -> u64 {
+    let records = xxh3_64(batch.bytes.get(quipu_batch::HEADER_BYTES..).unwrap_or_default());
+    let expected = batch.keys.iter().flat_map(|keys| &keys.expected);
+    expected.fold(records, |hash, it| xxh3_64_with_seed(&it.key.to_bytes(), hash ^ it.version))
 }

@@ -41,6 +41,7 @@ impl TransactionTable {
         // An evicted row may have recorded this attempt's abort.
         let commit =
             commit.filter(|commit| is_undecided && self.atomic.remembers_since(commit.horizon));
+        let commit = commit.filter(|_| self.active.has_room());
         let decision = Decision::commit_if(commit.is_some());
         self.active.add(transaction, Some(decision), participants, time)?;
         if is_undecided {

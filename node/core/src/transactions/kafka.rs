@@ -63,6 +63,9 @@ impl TransactionTable {
             }
             KafkaAction::Enlist { session, ref participants } => {
                 let transaction = self.producer_in(id, session)?.transaction(id);
+                if !self.active.has_room() && !self.active.is_open(&transaction) {
+                    return Err(Refusal::Full);
+                }
                 self.active.add(&transaction, None, participants, time)?;
                 return Ok(Outcome::Open { number: transaction.number });
             }

@@ -102,6 +102,12 @@ impl ActiveTransactions {
         Ok(())
     }
 
+    /// Whether a transaction may begin. The last eighth is for aborts, which release locks.
+    fn has_room(&self) -> bool {
+        self.by_name.len() < TRANSACTIONS_ACTIVE_MAX / 8 * 7
+            && self.participant_count < PARTICIPANTS_MAX / 8 * 7
+    }
+
     fn is_open(&self, transaction: &Transaction) -> bool {
         self.by_name.get(transaction).is_some_and(|active| active.decision.is_none())
     }

@@ -131,3 +131,23 @@ fn a_batch_or_marker_of_another_transaction_leaves_the_open_one_alone() {
     }
     assert_eq!(state.producer_ids().next(), Some(ProducerId(0)), "it is not evicted");
 }
+
+#[test]
+fn an_open_part_blocks_a_retry_with_other_records_and_a_condition_on_the_end() {
+    let state = &mut PartitionState::new(CheckpointLimits::default());
+    let part = step(attempt(0, 0), None);
+    append(state, part.clone());
+    assert_eq!(append(state, AppendBatch { bytes: "".into(), ..part }), BatchOutcome::Locked);
+    let at_end =
+        AppendBatch { expect_end_offset: Some(1), step: None, ..step(attempt(1, 0), None) };
+    assert_eq!(append(state, at_end), BatchOutcome::Locked);
+}
+
+#[test]
+fn a_full_coordinator_still_aborts() {
+    let table = &mut GroupTable::default();
+    let mut outcomes = (0..)
+        .map(|producer| execute(table, resolve(attempt(producer, 0), &[GroupId(1_000)], Some(0))));
+    let first_other = outcomes.find(|it| !matches!(it, Ok(Outcome::Committed { .. })));
+    assert!(matches!(first_other, Some(Ok(Outcome::Aborted { .. }))), "{first_other:?}");
+}

@@ -65,6 +65,12 @@ pub(crate) fn decode(key: ApiKey, version: i16, body: Bytes) {
         ApiKey::ListTransactions => one::<ListTransactionsRequest>(version, body),
         ApiKey::DescribeTopicPartitions => one::<DescribeTopicPartitionsRequest>(version, body),
         ApiKey::ListConfigResources => one::<ListConfigResourcesRequest>(version, body),
+        ApiKey::AddPartitionsToTxn => one::<AddPartitionsToTxnRequest>(version, body),
+        ApiKey::AddOffsetsToTxn => one::<AddOffsetsToTxnRequest>(version, body),
+        ApiKey::TxnOffsetCommit => one::<TxnOffsetCommitRequest>(version, body),
+        ApiKey::EndTxn => one::<EndTxnRequest>(version, body),
+        ApiKey::DescribeTransactions => one::<DescribeTransactionsRequest>(version, body),
+        ApiKey::WriteTxnMarkers => one::<WriteTxnMarkersRequest>(version, body),
         other => panic!("{other:?} is answered and not decoded here"),
     }
 }
@@ -100,7 +106,7 @@ fn a_client_with_a_newer_apiversions_is_answered_in_the_first_version_with_the_l
     let mut body = frame.freeze().slice(8..);
     let response = ApiVersionsResponse::decode(&mut body, 0).unwrap();
     let produce = response.api_keys.iter().find(|api| api.api_key == 0).unwrap();
-    assert_eq!((produce.min_version, produce.max_version), (0, 9));
+    assert_eq!((produce.min_version, produce.max_version), (0, 12));
 }
 
 #[test]

@@ -79,7 +79,7 @@ impl AbortedIndex {
 }
 
 impl Partition {
-    /// The aborted transactions that overlap these batches, which must be below the stable offset.
+    /// The aborted transactions that overlap these batches, none of which may be in an open one.
     pub(super) async fn aborted_in(&self, batches: &Bytes) -> Result<Vec<Aborted>, BatchReadError> {
         let aborted_end = self.shared.view.borrow().aborted_end;
         let mut candidates = with_headers(batches)
@@ -94,7 +94,7 @@ impl Partition {
         found.await.map_err(IndexError::from)?.ok_or(deleted)
     }
 
-    /// Replaces the aborted ones among batches below the stable offset by placeholders.
+    /// Replaces the aborted ones among such batches by placeholders.
     pub(super) async fn hide_aborted(&self, batches: Bytes) -> Result<Bytes, BatchReadError> {
         let aborted = self.aborted_in(&batches).await?;
         if aborted.is_empty() {

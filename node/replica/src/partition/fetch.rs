@@ -126,8 +126,7 @@ impl Partition {
         let mut staleness = self.barrier(query.level, query.deadline).await?;
         // A commit is acknowledged before its markers are written, so even a fetch that waits for
         // no records gives them a moment. If they don't come, it ends before the high watermark.
-        let mut awaits_markers =
-            query.isolation == Isolation::Native && query.wait_until <= Instant::now();
+        let mut awaits_markers = query.isolation == Isolation::Native && query.bytes_min == 0;
         let led = self.leads();
         // Stop waiting if this leader is deposed, so that the client can go to another node.
         let is_over = || Instant::now() >= query.wait_until || (led && !self.leads());

@@ -1,10 +1,12 @@
 //! Writes a transaction's marker, and lets appends and reads wait for one.
 
+use node_core::ids::ProducerId;
 use node_core::partition::{
     AppendBatch, BatchIds, BatchKeys, KeyHash, OpenTransactions, TransactionStep,
 };
 use node_core::transactions::{Decision, Session, Transaction};
 use parking_lot::MutexGuard;
+use quipu_batch::BatchHeader;
 use tokio::time::{Instant, timeout_at};
 
 use super::{AppendError, NewAppend, Partition, ReadError};
@@ -81,6 +83,28 @@ impl Partition {
         deadline: Instant,
     ) -> Result<(), ReadError> {
         let holder = self.open_transactions().holder_of(key).cloned();
+        self.wait_for(holder, deadline).await
+    }
+
+    /// Waits until a batch of the log is in no open transaction.
+    pub(super) async fn wait_for_batch(
+        &self,
+        batch: &[u8],
+        deadline: Instant,
+    ) -> Result<(), ReadError> {
+        let holder = BatchHeader::parse(batch).ok().and_then(|header| {
+            let all = self.open_transactions();
+            let open = all.of(ProducerId(header.producer()?.id))?;
+            (open.base_offset? <= header.base_offset).then(|| open.transaction.clone())
+        });
+        self.wait_for(holder, deadline).await
+    }
+
+    async fn wait_for(
+        &self,
+        holder: Option<Transaction>,
+        deadline: Instant,
+    ) -> Result<(), ReadError> {
         match holder {
             Some(holder) if !self.ends_by(&holder, deadline).await => {
                 Err(ReadError::TransactionOpen(holder.owner()))

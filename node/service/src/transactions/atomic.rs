@@ -66,6 +66,7 @@ pub fn append_atomic(
 ) -> BoxFuture<'static, ApiResult<AppendAtomicResponse>> {
     Box::pin(async move {
         let (session, deadline) = (append.session, crate::deadline(Instant::now(), append.within));
+        let margin = limits::TRANSACTION_CALL_WITHIN.min(append.within / 4);
         let plan = Plan::of(&ctx, append, deadline).await?;
         let mut transaction = Transaction { id: None, session, number: 0 };
         let (plan, stop) = (Arc::new(plan), ctx.node_ctx.stop.clone());
@@ -81,7 +82,7 @@ pub fn append_atomic(
             if !cause.retriable() {
                 return Err(cause);
             }
-            if Instant::now() + limits::TRANSACTION_CALL_WITHIN >= deadline {
+            if Instant::now() + margin >= deadline {
                 return Err(ApiError::new(ErrorCode::TimedOut, cause.message));
             }
             // Each attempt may leave aborted records, so an outage must not cause many.
@@ -157,16 +158,23 @@ impl Plan {
         let record_count: u64 = self.written.iter().map(|(_, count)| count).sum();
         let is_repeat =
             !duplicates.is_empty() && u64::try_from(duplicates.len()) == Ok(record_count);
+        // As in a plain append, a repeat succeeds whatever versions it expects.
+        let failures = votes.values().filter_map(|vote| vote.as_ref().err());
+        let failures =
+            failures.filter(|it| !(is_repeat && it.code == ErrorCode::KeyVersionConflict));
+        // A conflict counts last, because a part that has failed may hide a repeat.
         let failure =
-            votes.values().filter_map(|vote| vote.as_ref().err()).min_by_key(|it| it.retriable());
-        let mixed = "some event ids are duplicates and others are not, so nothing was appended";
+            failures.min_by_key(|it| (it.code == ErrorCode::KeyVersionConflict, it.retriable()));
+        let mixed = "some events are duplicates, and others are new or lack ids=unique";
         let cause = failure
             .cloned()
             .or_else(|| (!duplicates.is_empty() && !is_repeat).then(|| ApiError::invalid(mixed)));
 
         let offsets = prepared().filter_map(|part| part.base_offset).collect();
         let commit = cause.is_none().then_some(AtomicCommit { offsets, horizon });
-        let action = Action::Resolve { participants: votes.keys().copied().collect(), commit };
+        let participants = votes.iter().filter(|(_, vote)| needs_marker(vote));
+        let participants = participants.map(|(group, _)| *group).collect();
+        let action = Action::Resolve { participants, commit };
         let deadline = deadline.max(Instant::now() + limits::TRANSACTION_CALL_WITHIN);
         let outcome = self.node.coordinate(Command::Named(transaction, action), deadline).await;
         // Another copy of this request may have committed, or still may.
@@ -208,7 +216,10 @@ impl Plan {
         let mut votes = Votes::new();
         for call in calls {
             let (group, vote) = call.await;
-            if votes.entry(group).or_insert(vote).is_err() {
+            let Err(error) = votes.entry(group).or_insert(vote) else { continue };
+            // Only the parts with records can tell whether the append is a repeat.
+            let has_records = self.written.iter().any(|(written, _)| *written == group);
+            if has_records || error.code != ErrorCode::KeyVersionConflict {
                 break;
             }
         }
@@ -236,4 +247,11 @@ impl Participant {
             }
         }
     }
+}
+
+/// A participant without a leader has prepared nothing, and its markers would fill the coordinator.
+fn needs_marker(vote: &ApiResult<PrepareResponse>) -> bool {
+    !vote
+        .as_ref()
+        .is_err_and(|error| matches!(error.code, ErrorCode::NotLeader | ErrorCode::LeaderUnknown))
 }

@@ -36,7 +36,8 @@ pub(super) async fn prepare(
         share: Some(share),
     };
     let link = node.peer(leader.node).ok_or_else(no_leader)?;
-    let response = link.prepare(request).await.map_err(|_| no_leader())?;
+    let response =
+        link.prepare(request).await.map_err(|_| ApiError::outcome_unknown("the append", true))?;
     let Some(error) = response.error else { return Ok(response) };
     let detail = |v1::KeyVersion { key, version }| Detail::KeyVersion { key, version };
     Err(ApiError::new(error.code(), error.message)

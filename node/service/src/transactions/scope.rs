@@ -56,9 +56,15 @@ impl TransactionalWrite {
             KafkaAction::Verify { session, participant }
         };
         let command = Command::Kafka { id: self.id.clone(), action, spare: None };
+        let is_planted = zoo::is(Bug::AcknowledgedBeforeEnlisted);
+        let deadline = if is_planted {
+            Instant::now() + node_runtime::limits::TRANSACTION_RETRY
+        } else {
+            deadline
+        };
         let outcome = match node.coordinate(command, deadline).await {
             Ok(result) => result?,
-            Err(_) if zoo::is(Bug::AcknowledgedBeforeEnlisted) => Outcome::Open { number: 0 },
+            Err(_) if is_planted => Outcome::Open { number: 0 },
             Err(_) => return Err(ApiError::too_late("asking the transaction's coordinator")),
         };
         let Outcome::Open { number } = outcome else { return Err(unexpected(&outcome)) };

@@ -4,6 +4,9 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::*;
 use node::version::Release;
 use quipu_batch::transactional::first_batch;
+use quipu_batch::{Header, Record};
+use quipu_proto::v1::SearchRequest;
+use quipu_proto::v1::queries_client::QueriesClient;
 
 use super::expected_versions::{expecting, index_keys};
 use super::validation::{plain, start};
@@ -241,6 +244,19 @@ async fn a_key_is_locked_until_its_marker() {
     assert_eq!(client.produce(plain(&[expecting("b", &["0"])])).await.base_offset, 1);
     assert_eq!(first.end(client, 5, true).await, 0);
     assert_eq!(client.produce(plain(&[expecting("a", &["1"])])).await.base_offset, 3);
+    node.stop_and_close().await;
+}
+
+#[tokio::test]
+async fn a_search_finds_an_event_behind_an_open_transaction() {
+    let (node, mut client) = start(Release::default(), 1, &[("events", "indexed")]).await;
+    let producer = Producer::init(&mut client, "p", 600_000).await;
+    assert_eq!(producer.send(&mut client, 12, "a").await, 0);
+    let event = Record { headers: vec![Header::new("ce_id", "e")], ..Record::default() };
+    assert_eq!(client.produce(plain(&[event])).await.base_offset, 1);
+    let search = SearchRequest { id: "e".into(), ..SearchRequest::default() };
+    let found = QueriesClient::new(node.channel.clone()).get(search).await.unwrap();
+    assert_eq!(found.into_inner().events.len(), 1);
     node.stop_and_close().await;
 }
 

@@ -74,10 +74,7 @@ impl Partition {
         let early = zoo::is(Bug::SearchBeforeBarrier).then(|| self.view());
         self.barrier(query.level, query.deadline).await?;
         let index = &self.shared.events;
-        let view = early.unwrap_or_else(|| self.view());
-        let high_watermark =
-            if query.level == Level::Committed { view.stable_offset } else { view.high_watermark };
-        self.wait_until_stable(high_watermark, query.deadline).await?;
+        let high_watermark = early.unwrap_or_else(|| self.view()).high_watermark;
         let mut end = index.end.subscribe();
         if *end.borrow() < high_watermark && Instant::now() < query.wait_until {
             index.demand.send_modify(|demand| demand.end = demand.end.max(high_watermark));
@@ -195,6 +192,9 @@ impl Partition {
                 BatchReadError::Record { offset, reason: "the log does not have it" }.into()
             );
         }
+        // The index has the events of all transactions, so that an open one delays no other search.
+        self.wait_for_batch(&batch, query.deadline).await?;
+        let batch = self.hide_aborted(batch).await?;
         let has_room =
             run_in_place(WorkClass::Filter, || search.take_from(query, offset, batch)).await?;
         let Some(id) = search.missing_schema.take() else { return Ok(has_room) };

@@ -144,13 +144,12 @@ impl Indexer<'_> {
     async fn index_next_chunk(&mut self, view: &PartitionView) -> Result<bool, Interruption> {
         let start = self.catalog.end;
         let from = *self.index.end.borrow();
-        if from >= view.stable_offset {
+        if from >= view.high_watermark {
             return Ok(false);
         }
         let reader = BatchReader { disk: WorkClass::Index, ..self.partition.reader.clone() };
-        let run = reader.read(from, view.stable_offset, limits::SCANNED_BYTES_AT_ONCE).await;
-        let batches =
-            self.partition.hide_aborted(run.unwrap_or_default().bytes).await.unwrap_or_default();
+        let run = reader.read(from, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE).await;
+        let batches = run.unwrap_or_default().bytes;
         let rules = self.rules.clone();
         let read = move || Chunk::read(batches, &rules, start..from);
         let Chunk { postings, end, malformed, missing_schema } =
