@@ -195,7 +195,7 @@ planted_bugs! {
     AcknowledgedBeforeEnlisted: "atomic", ["transactions_are_atomic", "serves_after_healing"],
         Transactions("partition,isolate-leader,slow-link"), false;
     DecisionFromMemory: "atomic", ["transactions_are_atomic"],
-        Transactions("power-cut-all,partition"), false;
+        Transactions("power-cut-all,slow-disk,isolate-leader"), false;
     BatchAfterMarker: "atomic", ["transactions_are_atomic", "serves_after_healing"],
         Transactions("slow-link,crash"), false;
     MarkerUnnamed: "atomic", ["transactions_are_atomic"],

@@ -23,7 +23,8 @@ use crate::kafka::Brokers;
 use crate::nemesis::FaultCounts;
 use crate::violation::Violation;
 
-const ACCOUNTS: &str = "accounts";
+/// Sorts after [`COPIES`], whose random partition thus chooses the node that runs a transfer.
+const ACCOUNTS: &str = "ledger";
 /// Has unique ids, and a retention that makes new replicas start from checkpoints.
 const JOURNAL: &str = "journal";
 /// One partition for each protocol.

@@ -1,6 +1,7 @@
 //! Moves money between two accounts, if neither they nor a third account have changed.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use quipu_client::{
     AppendError, AtomicAppend, Client, Code, ErrorCode, Header, Outcome, ProduceRecord,
@@ -13,6 +14,8 @@ use crate::violation::Violation;
 use crate::workload::Worker;
 
 const ACCOUNT_COUNT: u32 = 9;
+/// Transfers begin at multiples of this time, so that their first phases overlap.
+const STEP_MS: u32 = 100;
 
 impl TransactionWorkload {
     pub(super) async fn transfer(self: Rc<Self>, mut worker: Worker) {
@@ -21,11 +24,13 @@ impl TransactionWorkload {
         let producer = worker.rng.u64(1 << 40..1 << 60);
         let (mut previous, mut unused_id) = (None, None);
         for sequence in 0.. {
-            worker.pause(120).await;
+            worker.pause(60).await;
             if !worker.is_working() {
                 return;
             }
             let Some((number, append)) = self.plan(&mut worker, &client).await else { continue };
+            let now = turmoil::sim_elapsed().unwrap_or_default().subsec_millis();
+            tokio::time::sleep(Duration::from_millis((STEP_MS - now % STEP_MS).into())).await;
             // The event id of an aborted transfer must be free again.
             let id = unused_id.take().unwrap_or(number);
             let mut note =
@@ -67,6 +72,12 @@ impl TransactionWorkload {
     async fn plan(&self, worker: &mut Worker, client: &Client) -> Option<(usize, AtomicAppend)> {
         let mut accounts = worker.rng.choose_multiple(0..ACCOUNT_COUNT, 3);
         worker.rng.shuffle(&mut accounts);
+        // Write skew needs two transfers that each expect an account which only the other writes.
+        // Accounts 0 and 2 are in one partition, 1 and 3 in the other.
+        if worker.rng.bool() {
+            let [own, other] = if worker.rng.bool() { [0, 1] } else { [1, 0] };
+            accounts = vec![own, own + 2, other];
+        }
         let reads = accounts.iter().map(|account| self.read_account(client, *account));
         let states: Vec<_> =
             futures::future::join_all(reads).await.into_iter().collect::<Option<_>>()?;
