@@ -207,7 +207,6 @@ public final class KafkaLoad {
                     return System.nanoTime();
                 });
                 begin(producer, topic, values);
-                producer.flush();
                 long start = System.nanoTime();
                 producer.commitTransaction();
                 long took = arrival.get() - start;
@@ -229,6 +228,8 @@ public final class KafkaLoad {
             byte[] value = values.get(ThreadLocalRandom.current().nextInt(values.size()));
             producer.send(new ProducerRecord<>(topic, number % 2, null, value));
         }
+        // Otherwise the client's commit can overtake the records; see docs/guarantees.md.
+        producer.flush();
     }
 
     /** It keeps the default linger: a commit or flush ends that, with one batch a partition. */

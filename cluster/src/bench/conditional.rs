@@ -29,7 +29,8 @@ pub(super) async fn run(global: &GlobalArgs, args: &ConditionalBenchArgs) -> any
         client.admin().delete_topic(&topic).await?;
         runs.push(run?);
     }
-    let settings = json!({ "seconds": args.seconds, "transfer": args.transfer });
+    let settings =
+        json!({ "seconds": args.seconds, "transfer": args.transfer, "pause_ms": args.pause_ms });
     Report { bench: "conditional", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
@@ -66,6 +67,9 @@ async fn measure(client: &Client, topic: &str, args: &ConditionalBenchArgs) -> a
             client.append(topic, 0, vec![event(&keys[0])], options).await?;
         }
         latencies.record(begun.elapsed());
+        if args.pause_ms > 0 {
+            tokio::time::sleep(Duration::from_millis(args.pause_ms)).await;
+        }
     }
     let mut run = Run::default();
     run.set(figure::RECORDS_PER_S, latencies.count() as f64 / started.elapsed().as_secs_f64());

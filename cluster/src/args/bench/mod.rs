@@ -46,6 +46,10 @@ pub(crate) struct ConditionalBenchArgs {
     /// Append atomically to two keys in different partitions instead
     #[arg(long)]
     pub(crate) transfer: bool,
+    /// Pause after each append. Without it a transfer also waits for the markers of the last one
+    #[arg(long, value_name = "MS", default_value_t = 0,
+        value_parser = clap::value_parser!(u64).range(..=10_000))]
+    pub(crate) pause_ms: u64,
     /// How long the writer is measured
     #[arg(long, value_name = "S", default_value_t = 5,
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
