@@ -42,6 +42,6 @@ fn an_atomic_append_changes_all_its_keys_or_none() {
     assert!(conflict.contains("has version 1"), "{conflict}");
     // A retry of this error would never end.
     let unknown = local.fail(&with(&["--group", "g", "--commit", "ledger:9@0"]), transfer);
-    assert!(unknown.contains("4 partitions"), "{unknown}");
+    assert!(unknown.contains("has no partition 9"), "{unknown}");
     assert_eq!(local.succeed(&["read", "ledger", "--key", "bob", "-f", "%v %s"], ""), "1 +30");
 }
