@@ -389,7 +389,7 @@ impl GroupLog {
         self.write_state().closed = true;
     }
 
-    pub(super) fn is_closed(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.write_state().closed
     }
 

@@ -69,6 +69,15 @@ impl From<KeyReadError> for ReadError {
 }
 
 impl Partition {
+    /// Call this AFTER reading rows. Those of a closed replica may be deleted already, and a
+    /// missing row reads as "not aborted", "no such key" or "no such entry".
+    pub(super) fn ensure_open(&self) -> Result<(), ReadError> {
+        if self.raft.log().is_closed() {
+            return Err(ReadError::Stopped(Cause::new("the replica is closing")));
+        }
+        Ok(())
+    }
+
     /// Waits until this replica satisfies `level`. Returns its maximum staleness, if known.
     pub(super) async fn barrier(
         &self,

@@ -163,6 +163,9 @@ impl Partition {
                     }
                     Isolation::ReadUncommitted => {}
                 }
+                if !record_set.is_empty() {
+                    self.ensure_open()?;
+                }
                 return Ok(Fetched {
                     record_set,
                     aborted,
@@ -287,6 +290,7 @@ impl Partition {
                 view.high_watermark = view.stable_offset;
             }
             let found = self.find_offset_in(&view, query, memory).await;
+            self.ensure_open()?;
             // Retry if retention deleted part of the log during the search.
             let is_trimmed = found.is_err() && self.view().log_start != view.log_start;
             if !is_trimmed || Instant::now() >= query.search_until {
@@ -342,6 +346,7 @@ impl Partition {
         } else {
             None
         };
+        self.ensure_open()?;
         Ok(TermEnd { term: last.map(|last| last.position.term), offset })
     }
 }

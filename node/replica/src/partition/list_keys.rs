@@ -79,6 +79,7 @@ impl Partition {
                 });
             }
             let listed = self.list_keys_from(cursor, query.keys_max, stable_offset, memory).await;
+            self.ensure_open()?;
             // Otherwise retention has deleted a record during the read.
             if listed.is_ok()
                 || self.view().log_start == log_start

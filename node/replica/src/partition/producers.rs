@@ -18,6 +18,8 @@ impl Partition {
             let rows = rows.map_err(io::Error::other)?.into_iter();
             rows.map(|row| ProducerSummary::decode(row).map_err(io::Error::other)).collect()
         };
-        run_in_place(WorkClass::Client, read).await
+        let producers = run_in_place(WorkClass::Client, read).await;
+        self.ensure_open().map_err(io::Error::other)?;
+        producers
     }
 }

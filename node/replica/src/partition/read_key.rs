@@ -108,6 +108,7 @@ impl Partition {
             }
             let read = self.read_key_in(&view, &query, memory).await;
             memory.resize(read.as_ref().map_or(0, |read| read.record_set.len()));
+            self.ensure_open()?;
             if let Err(KeyReadError::Read(_)) = &read
                 && self.view().log_start != view.log_start
                 && Instant::now() < query.deadline

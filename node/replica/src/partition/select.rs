@@ -139,6 +139,7 @@ impl Partition {
             batches = self.hide_aborted(run.bytes).await.unwrap_or_default();
         }
         memory.resize(scan.picking.bytes);
+        self.ensure_open()?;
         fetched.next_offset = scan.next_offset;
         Ok(Selected { picking: scan.picking, fetched, left_out: scan.left_out })
     }

@@ -110,6 +110,7 @@ impl Partition {
                 Err(failure) => return Err(failure),
             }
         }
+        self.ensure_open()?;
         let Search { offsets, picking, .. } = search;
         let next_offset = offsets.first().copied().unwrap_or(range.end).max(start);
         Ok(Found {

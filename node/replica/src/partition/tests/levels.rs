@@ -84,3 +84,14 @@ async fn a_waiting_linearizable_fetch_confirms_the_leader_again_at_intervals() {
     fixture.partition.fetch(FetchQuery { wait_until, ..query(0, 1) }).await.unwrap();
     assert_eq!(taken.get() - before, 3);
 }
+
+/// A read can outlive its replica, and would then take aborted records for committed ones.
+#[tokio::test(start_paused = true)]
+async fn a_closed_replica_serves_no_read_because_its_rows_may_be_deleted() {
+    let mut fixture = Fixture::start(indexed()).await;
+    fixture.append(&[Batch::of([event(0, 1)])]).await;
+    fixture.partition.raft.shutdown().await;
+    for read in read_each_way(&fixture, Level::Committed).await {
+        assert!(matches!(read, Err(ReadError::Stopped(_))), "{read:?}");
+    }
+}
