@@ -35,6 +35,8 @@ readonly SUITE_NAMES=("${SUITES[@]%% *}")
 
 # The suites that a change selects get this many seconds, less those of the suite in rotation.
 readonly SUITE_SECONDS_MAX=420
+# They get less if the whole check would take longer than this, as it does with nothing compiled.
+readonly CHECK_SECONDS_MAX=2400
 
 chosen=()
 not_chosen=()
@@ -51,7 +53,8 @@ changed_files() {
 
 # Chooses one suite by the commit, and those that the changes select while there is time.
 choose_suites() {
-  local changed suite name seconds paths rotating left=$SUITE_SECONDS_MAX
+  local changed suite name seconds paths rotating left=$((CHECK_SECONDS_MAX - SECONDS))
+  [ "$left" -lt "$SUITE_SECONDS_MAX" ] || left=$SUITE_SECONDS_MAX
   # Without a repository, as in a source archive, every suite counts as changed.
   if [ -e .git ]; then changed=$(changed_files); else changed=Cargo.lock; fi
   mapfile -t rotating < <(printf '%s\n' "${SUITES[@]}" | grep -v ' full ')
