@@ -81,7 +81,9 @@ pub(super) async fn init(
     if !TRANSACTION_TIMEOUT_MS.contains(&timeout_ms) {
         return Err(ResponseError::InvalidTransactionTimeout);
     }
-    let own = Session::new(request.producer_id.0, request.producer_epoch);
+    // A new producer of @platformatic/kafka sends id 0 instead of -1. Allocated ids begin at 1.
+    let own = Session::new(request.producer_id.0, request.producer_epoch)
+        .filter(|session| session.producer.0 != 0);
     let result = execute(ctx, id, KafkaAction::Init { timeout_ms, own }).await;
     result.map_err(|error| errors::of_transaction(error, version >= 4))
 }

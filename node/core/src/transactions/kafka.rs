@@ -100,7 +100,15 @@ impl TransactionTable {
             Some(producer) if own.is_none_or(|own| own == producer.session) => {
                 self.decide(id, producer, Decision::Abort, producer.raised(spare)?).session
             }
-            Some(producer) if own == producer.previous => return Ok(producer),
+            // A retry. The caller restarts its sequence numbers, so in a session that has written,
+            // its batches would be dropped as duplicates.
+            Some(producer)
+                if own == producer.previous
+                    && producer.number == 0
+                    && !self.active.is_open(&producer.transaction(id)) =>
+            {
+                return Ok(producer);
+            }
             Some(_) => return Err(Refusal::Fenced),
         };
         Ok(KafkaProducer { session, number: 0, timeout_ms, previous: own, last: None })

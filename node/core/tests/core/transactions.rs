@@ -99,6 +99,20 @@ fn a_running_producer_raises_its_epoch_once_and_never_fences_its_successor() {
 }
 
 #[test]
+fn a_session_that_has_begun_a_transaction_is_not_given_out_again() {
+    let table = &mut GroupTable::default();
+    let init = || kafka(KafkaAction::Init { timeout_ms: 1, own: Some(session(7, 7)) }, 1);
+    let session = session(1, 0);
+    assert_eq!(execute(table, init()), Ok(Outcome::Session(session)));
+    let enlist = KafkaAction::Enlist { session, participants: vec![GroupId(9)] };
+    let commit = KafkaAction::End { session, decision: Decision::Commit, raises_epoch: false };
+    for action in [enlist, commit] {
+        execute(table, kafka(action, 1)).unwrap();
+        assert_eq!(execute(table, init()), Err(Refusal::Fenced));
+    }
+}
+
+#[test]
 fn an_aborted_attempt_does_not_commit_after_its_producer_is_forgotten() {
     let table = &mut GroupTable::default();
     for producer in 0..=PRODUCERS_MAX as u64 {

@@ -180,6 +180,21 @@ async fn a_new_producer_aborts_and_fences_the_old_one() {
 }
 
 #[tokio::test]
+async fn a_producer_that_initializes_with_id_0_is_a_new_one() {
+    let (node, mut client, old) = with_open_transaction().await;
+    let request = InitProducerIdRequest::default()
+        .with_transactional_id(Some(old.name()))
+        .with_transaction_timeout_ms(600_000)
+        .with_producer_id(ProducerId(0))
+        .with_producer_epoch(0);
+    for epoch in [1, 2] {
+        let given = client.call(5, &request).await;
+        assert_eq!((given.error_code, given.producer_id, given.producer_epoch), (0, old.id, epoch));
+    }
+    node.stop_and_close().await;
+}
+
+#[tokio::test]
 async fn a_timeout_aborts() {
     let (node, mut client) = node_with_topic().await;
     let producer = Producer::init(&mut client, "p", 1).await;
