@@ -230,7 +230,7 @@ impl ApiError {
     }
 
     pub fn stopping() -> Self {
-        Self::new(ErrorCode::Stopping, "this node is stopping; ask another one")
+        Self::new(ErrorCode::Stopping, "this node or its replica is stopping; ask another node")
     }
 
     /// Returns NOT_LEADER with the leader's address, or LEADER_UNKNOWN if there is none.
