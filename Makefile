@@ -62,6 +62,7 @@ test-clients: deps ## Kafka clients of five languages, while nodes are killed
 	$(if $(ARGS),,python3 scripts/clients/connect.py $(TARGET_DIR)/debug || [ $$? = 77 ])
 	$(if $(ARGS),,python3 scripts/clients/tools.py $(TARGET_DIR)/debug || [ $$? = 77 ])
 	$(if $(ARGS),,python3 scripts/clients/transactions.py $(TARGET_DIR)/debug || [ $$? = 77 ])
+	$(if $(ARGS),,python3 scripts/clients/transaction_kills.py $(TARGET_DIR)/debug || [ $$? = 77 ])
 
 test-kafka: deps ## compare answers with a real Kafka broker, and migrate from it
 	cargo build --locked --workspace --bins

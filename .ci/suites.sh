@@ -19,6 +19,7 @@ readonly SUITES=(
   "kafka-connect     30  ^(node/kafka|scripts/clients)/"
   "kafka-versions    60  ^(node/(kafka|(core|replica)/src/partition)|scripts/clients)/"
   "kafka-transactions 80  ^(node/(kafka/|.*transaction)|scripts/clients/)"
+  "transaction-kills 220  ^(node/(kafka/|.*transaction)|scripts/clients/)"
   "kafka-migration  110  ^(docs/migrating.md|scripts/kafka/)"
   "plans            280  ^(node/(raft|replica)|jepsen-style-tests)/"
   "zoo              420  ^jepsen-style-tests/src/|zoo.rs$"
@@ -35,7 +36,7 @@ readonly SUITE_NAMES=("${SUITES[@]%% *}")
 
 # The suites that a change selects get this many seconds, less those of the suite in rotation.
 readonly SUITE_SECONDS_MAX=420
-# They get less if the whole check would take longer than this, as it does with nothing compiled.
+# No suite is selected that would make the whole check longer than this many seconds.
 readonly CHECK_SECONDS_MAX=2400
 
 chosen=()
@@ -134,6 +135,7 @@ suite_kafka_streams() { python_suite scripts/clients/word_count.py "$BIN" kafka-
 suite_kafka_tools() { python_suite scripts/clients/tools.py "$BIN"; }
 suite_kafka_transactions() { python_suite scripts/clients/transactions.py "$BIN"; }
 suite_kafka_versions() { python_suite scripts/clients/versions.py "$BIN"; }
+suite_transaction_kills() { python_suite scripts/clients/transaction_kills.py "$BIN"; }
 
 # Node by node to this build, back, and forward again. An append may take 30 s on a shared machine.
 upgrade() {

@@ -8,6 +8,7 @@ import records
 from checks import behind, check_order
 from cluster import Failed
 from lines import Record
+from transaction_kills import verify
 
 
 class Lines(unittest.TestCase):
@@ -53,6 +54,25 @@ class Commits(unittest.TestCase):
     def test_an_offset_at_which_no_member_stopped_is_told(self):
         for lags in [*map(self.lags, [None, 75, 77, 181]), self.lags(76, partition=1)]:
             self.assertEqual(behind(lags, self.members()), lags)
+
+
+class Transactions(unittest.TestCase):
+    WRITTEN = "commit-0-0 abort-0-1 commit-0-2"
+
+    def verify(self, *partitions: str) -> None:
+        read = [[*values.split(), "commit-last"] for values in partitions]
+        verify([self.WRITTEN.split()] * 2, read, is_atomic=True)
+
+    def test_the_last_commit_of_a_killed_producer_is_in_both_partitions_or_neither(self):
+        self.verify("commit-0-0", "commit-0-0")
+        self.verify("commit-0-0 commit-0-2", "commit-0-0 commit-0-2")
+        with self.assertRaisesRegex(Failed, "only one partition"):
+            self.verify("commit-0-0 commit-0-2", "commit-0-0")
+
+    def test_a_lost_repeated_reordered_or_aborted_value_fails(self):
+        for read in "commit-0-2", "commit-0-0 commit-0-0", "commit-0-2 commit-0-0", self.WRITTEN:
+            with self.assertRaisesRegex(Failed, "wrong sequence"):
+                self.verify(read, read)
 
 
 if __name__ == "__main__":

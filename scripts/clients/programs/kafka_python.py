@@ -67,8 +67,12 @@ def consume(addresses, topic, group, _protocol):
 def transact(addresses: str, topic: str, *values: str) -> None:
     """transactions.py describes this verb."""
     producer = KafkaProducer(bootstrap_servers=addresses, transactional_id=topic)
+    # The client drops a request whose coordinator refuses the connection, and then waits for its
+    # response for ever. The alarm ends the process, which the caller restarts.
+    signal.alarm(10)
     producer.init_transactions()
     for value in values:
+        signal.alarm(10)
         producer.begin_transaction()
         for partition in 0, 1:
             producer.send(topic, value.encode(), partition=partition).get()

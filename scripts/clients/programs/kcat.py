@@ -67,7 +67,7 @@ def taken(stream, length):
 
 def transact(topic: str, *values: str) -> None:
     """transactions.py describes this verb. One kcat is one transaction, which a signal aborts."""
-    for number, value in enumerate(values):
+    for value in values:
         for partition in "0", "1":
             place = [*KCAT, "-t", topic, "-p", partition]
             command = [*place, "-P", "-X", f"transactional.id={topic}"]
@@ -75,11 +75,18 @@ def transact(topic: str, *values: str) -> None:
                 # It reads whole blocks, and skips empty lines.
                 producer.stdin.write(value.encode().ljust(4096, b"\n"))
                 if value.startswith("abort"):
-                    written = ["-C", "-c", f"{number + 1}", "-Xisolation.level=read_uncommitted"]
-                    subprocess.run([*place, *written], check=True)
+                    wait_until_written(place, value)
                     producer.terminate()
             if producer.returncode:
                 sys.exit(producer.returncode)
+
+
+def wait_until_written(kcat: list[str], value: str) -> None:
+    command = [*kcat, "-C", "-u", "-Xisolation.level=read_uncommitted"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as consumer:
+        for line in consumer.stdout:
+            if line == f"{value}\n":
+                consumer.kill()
 
 
 {"produce": produce, "consume": consume, "transact": transact}[sys.argv[1]](*sys.argv[3:])
