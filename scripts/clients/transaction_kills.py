@@ -43,7 +43,7 @@ Values = list[list[str]]
 def prepare(name: str) -> suite.Check:
     # kcat writes each partition in a transaction of its own.
     is_atomic = name != "kcat"
-    return partial(check, suite.install(name), suite.install("kafka-python"), is_atomic)
+    return partial(check, suite.install(name), suite.install("franz-go"), is_atomic)
 
 
 def check(client: Installed, observer: Installed, is_atomic: bool, cluster: Cluster) -> str:
@@ -105,6 +105,8 @@ class Programs(ExitStack):
             raise Failed(f"partition 0 is unavailable: {topic}")
 
         def has_progressed() -> bool:
+            if uncommitted.process.poll() is not None:
+                raise uncommitted.failed("has ended")
             if self.producers[-1].process.poll() is not None:
                 if len(self.producers) >= NODES + RESTARTS_MAX:
                     raise self.producers[-1].failed(f"ended, after {RESTARTS_MAX} restarts")

@@ -13,6 +13,7 @@ import sys
 import lines
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer
 from kafka.admin import ConfigResource, ConfigResourceType
+from kafka.errors import KafkaConnectionError
 
 
 def create(addresses, topic, partitions):
@@ -56,7 +57,12 @@ def consume(addresses, topic, group, _protocol):
     stopping = []
     signal.signal(signal.SIGTERM, lambda *_: stopping.append(True))
     while not stopping:
-        for found in consumer.poll(timeout_ms=200).values():
+        try:
+            polled = consumer.poll(timeout_ms=200)
+        except KafkaConnectionError:
+            # The client raises this if it looks for its coordinator at a node that is down.
+            continue
+        for found in polled.values():
             for it in found:
                 record = lines.Record(it.key, it.value, it.headers)
                 sys.stdout.write(lines.write_consumed(it.partition, it.offset, record))
