@@ -205,12 +205,14 @@ async fn end(ctx: &RequestContext, request: EndTxnRequest, version: i16) -> EndT
         (Decision::commit_if(request.committed), version >= KIP_890_PART_2);
     let ended = async {
         let session = session(request.producer_id, request.producer_epoch)?;
-        execute(
-            ctx,
-            &request.transactional_id,
-            KafkaAction::End { session, decision, raises_epoch },
-        )
-        .await
+        let action = KafkaAction::End { session, decision, raises_epoch };
+        let next = execute(ctx, &request.transactional_id, action).await?;
+        // A timeout or an operator has aborted first, and raised the epoch. Older responses can't
+        // carry the new one, so after a success the producer would fail and abort for ever.
+        if !raises_epoch && next != session_out(session) {
+            return Err(Refusal::Fenced.into());
+        }
+        Ok(next)
     };
     match ended.await {
         Ok((id, epoch)) => {

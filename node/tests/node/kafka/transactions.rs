@@ -195,7 +195,7 @@ async fn a_producer_that_initializes_with_id_0_is_a_new_one() {
 }
 
 #[tokio::test]
-async fn a_timeout_aborts() {
+async fn a_timeout_aborts_and_fences() {
     let (node, mut client) = node_with_topic().await;
     let producer = Producer::init(&mut client, "p", 1).await;
     assert_eq!(producer.add_partition(&mut client, 3).await, 0);
@@ -205,6 +205,8 @@ async fn a_timeout_aborts() {
     })
     .await;
     assert_eq!(producer.end(&mut client, 3, true).await, ResponseError::ProducerFenced.code());
+    assert_eq!(producer.end(&mut client, 3, false).await, ResponseError::ProducerFenced.code());
+    assert_eq!(producer.end(&mut client, 5, false).await, 0, "this response has the new epoch");
     node.stop_and_close().await;
 }
 
@@ -220,6 +222,7 @@ async fn health_names_a_long_transaction_and_an_operator_ends_it() {
     .await;
     assert_eq!(producer.abort_as_operator(&mut client).await, 0);
     assert_eq!(aborted_up_to(&mut client, 2).await, [0]);
+    assert_eq!(producer.end(&mut client, 3, false).await, ResponseError::ProducerFenced.code());
     node.stop_and_close().await;
 }
 
