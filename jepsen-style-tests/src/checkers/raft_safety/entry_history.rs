@@ -90,7 +90,8 @@ impl EntryHistory {
 
     /// Checks that a log holds only committed entries up to its replica's commit index `end`. By
     /// log matching, the last entry is enough. If `disk_is_behind`, the disk may still hold an
-    /// entry of an earlier term, because its truncation and replacement are not synced yet.
+    /// entry from before the commit, because its truncation or the snapshot is not synced yet. That
+    /// entry's term can be higher than the committed entry's (Ongaro, dissertation, figure 3.7).
     pub(super) fn still_holds(
         &self,
         group: u32,
@@ -101,7 +102,7 @@ impl EntryHistory {
     ) -> Result<(), RaftViolation> {
         let Some((index, digest)) = log.range(..=end).next_back() else { return Ok(()) };
         match self.committed.get(index) {
-            Some(known) if disk_is_behind && digest.id.term < known.id.term => Ok(()),
+            Some(known) if disk_is_behind && digest.id.term < known.reported_in_term => Ok(()),
             Some(known) if known.id != digest.id => Err(RaftViolation::CommittedChanged {
                 group,
                 committed: known.id,

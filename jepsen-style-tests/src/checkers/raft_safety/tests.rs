@@ -254,7 +254,7 @@ fn two_committed_entries_at_one_index_are_a_violation() {
 #[test]
 fn a_disk_may_lag_behind_what_its_replica_knows_to_be_committed_only_while_it_has_writes_to_do() {
     let mut fixture = Fixture::new();
-    fixture.elect(2, 2, &[2, 3]);
+    fixture.elect(2, 2, &[1, 2, 3]);
     fixture.write(1, id(1, 2), 99);
     for replica in [2, 3] {
         fixture.write(replica, id(2, 2), 12);
@@ -266,6 +266,28 @@ fn a_disk_may_lag_behind_what_its_replica_knows_to_be_committed_only_while_it_ha
     assert_eq!(fixture.observe(), Ok(()));
     // Everything is written and synced, and the overruled entry is still there.
     fixture.live(1).disk_is_behind = false;
+    assert_eq!(fixture.kind(), "committed-changed");
+}
+
+#[test]
+fn a_lagging_disk_may_hold_an_entry_of_any_term_before_the_commit() {
+    let mut fixture = Fixture::new();
+    fixture.write(1, id(1, 2), 12);
+    fixture.elect(3, 2, &[2, 3]);
+    fixture.write(3, id(2, 2), 99);
+    assert_eq!(fixture.observe(), Ok(()));
+    // Term 3 commits the entry of term 1, and so overrules that of term 2.
+    fixture.elect(1, 3, &[1, 2, 3]);
+    fixture.write(2, id(1, 2), 12);
+    for replica in [1, 2] {
+        fixture.write(replica, id(3, 3), 13);
+    }
+    for replica in [1, 2, 3] {
+        fixture.live(replica).committed = Some(id(3, 3));
+    }
+    fixture.live(3).disk_is_behind = true;
+    assert_eq!(fixture.observe(), Ok(()));
+    fixture.write(3, id(3, 2), 77);
     assert_eq!(fixture.kind(), "committed-changed");
 }
 
