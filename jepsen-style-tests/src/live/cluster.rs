@@ -116,6 +116,10 @@ impl LiveCluster {
         Ok(())
     }
 
+    pub(super) fn signal_all(&self, signal: Signal) -> anyhow::Result<()> {
+        self.nodes.iter().try_for_each(|node| node.process.signal(signal))
+    }
+
     /// Waits until a node has joined the cluster and opened its groups. Fails if the process exits
     /// or the wait times out.
     pub(super) async fn wait_ready(&mut self, id: u64) -> anyhow::Result<()> {

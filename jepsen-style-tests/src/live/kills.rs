@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quipu_client::{Client, NewTopic};
+use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 
 use crate::history::{FaultResult, History, What};
@@ -163,7 +164,10 @@ impl<'a> KillTest<'a> {
     /// before the last appends, so that a cluster whose own syncs are ignored can still restart and
     /// reveal its losses.
     pub(super) async fn cut_once_after_load(mut self, appends: &Appends) -> anyhow::Result<Report> {
+        // With running nodes, the disk synced last would hold commits that the others lose.
+        self.cluster.signal_all(Signal::STOP)?;
         self.disks.as_ref().map_or(Ok(()), LoopDisks::sync)?;
+        self.cluster.signal_all(Signal::CONT)?;
         self.stay_up().await;
         self.load.stop().await?;
         self.kill(&self.cluster.ids(), "all nodes").await?;

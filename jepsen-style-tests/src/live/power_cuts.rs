@@ -50,8 +50,8 @@ impl PowerCuts {
         Ok(report)
     }
 
-    /// Without syncs, one node may keep a committed entry that the others lose. It then stops when
-    /// a new leader replaces that entry, before the loss can be read, so the control is repeated.
+    /// The kernel's writeback may save a committed entry on only one disk. That node stops when a
+    /// new leader replaces the entry, before the loss can be read, so the control is repeated.
     async fn control(&self, harness: &Harness) -> anyhow::Result<Report> {
         for attempt in 1..CONTROL_ATTEMPTS {
             match self.attempt_control(harness, attempt).await {
