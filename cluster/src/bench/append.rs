@@ -45,6 +45,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &AppendBenchArgs) -> anyhow::
         "buffer_bytes": config.buffer_bytes,
         "compression": config.compression.to_string(),
         "rate": args.rate,
+        "round_robin": args.round_robin,
         "warmup_s": args.time.warmup,
         "seconds": args.time.seconds,
     });
@@ -68,6 +69,7 @@ async fn run_once(
     let load = Load {
         topic: topic.name.clone(),
         partitions: u32::try_from(described.partitions.len())?,
+        is_round_robin: args.round_robin,
         payload: payload.clone(),
         config: config.clone(),
         amount: args.rate.map_or(Amount::Unthrottled, Amount::Rate),

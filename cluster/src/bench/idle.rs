@@ -1,10 +1,13 @@
-//! `bench idle`: the cost of partitions without traffic, and the latency of the first append to a
-//! quiesced partition.
+//! `bench idle`: the cost of partitions without traffic, the latency of the first append to a
+//! quiesced partition, and the recovery of all of them from the loss of a node.
 
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quipu_client::{AppendOptions, AppendRecord, Outcome};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use local_nodes::usage::usage;
+use quipu_client::{AppendOptions, AppendRecord, Client, Outcome, ProduceRecord, ProducerConfig};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -14,14 +17,24 @@ use super::target::Target;
 use super::topic::BenchTopic;
 use super::{figure, measure_cost};
 use crate::args::{GlobalArgs, IdleBenchArgs};
+use crate::failure;
 use crate::latency::Latencies;
 use crate::output::live::progress;
 
+/// A partition that has taken no append this long after the kill counts as not recovered.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+
 pub(super) async fn run(global: &GlobalArgs, args: &IdleBenchArgs) -> anyhow::Result<()> {
+    if args.kill && args.replicas == 1 {
+        return failure::usage("--kill needs 3 or 5 replicas");
+    }
     let mut runs = Vec::new();
     for _ in 0..args.target.repeat {
-        let target = Target::open(global, &args.target).await?;
-        runs.push(run_once(&target, args).await?);
+        let mut target = Target::open(global, &args.target).await?;
+        if args.kill {
+            target.check_local("idle --kill")?;
+        }
+        runs.push(run_once(&mut target, args).await?);
     }
     let settings = json!({
         "partitions": args.partitions,
@@ -29,11 +42,12 @@ pub(super) async fn run(global: &GlobalArgs, args: &IdleBenchArgs) -> anyhow::Re
         "settle_s": args.settle,
         "seconds": args.seconds,
         "wake": args.wake,
+        "kill": args.kill,
     });
     Report { bench: "idle", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
-async fn run_once(target: &Target, args: &IdleBenchArgs) -> anyhow::Result<Run> {
+async fn run_once(target: &mut Target, args: &IdleBenchArgs) -> anyhow::Result<Run> {
     let bar = progress(None);
     let client = target.client().await?;
     let settle = Duration::from_secs(args.settle);
@@ -67,7 +81,51 @@ async fn run_once(target: &Target, args: &IdleBenchArgs) -> anyhow::Result<Run> 
         }
     }
     run.set_latencies(&latencies);
+    if args.kill {
+        bar.set_message("killing a node");
+        recover(target, &client, &topic, &mut run).await?;
+    }
     bar.finish_and_clear();
     topic.end(&client, target).await.context("after the bench")?;
     Ok(run)
+}
+
+/// Kills the node that leads most partitions, and waits for one append to every partition.
+async fn recover(
+    target: &mut Target,
+    client: &Client,
+    topic: &BenchTopic,
+    run: &mut Run,
+) -> anyhow::Result<()> {
+    let partitions = topic.wait_for_leaders(client).await?.partitions;
+    let led = |node_id: &u64| partitions.iter().filter(|one| one.leader == Some(*node_id)).count();
+    let victim = target.nodes().iter().map(|node| node.node_id).max_by_key(led);
+    let victim = victim.context("the cluster has no nodes")?;
+    let config = ProducerConfig { delivery_timeout: RECOVERY_TIMEOUT, ..ProducerConfig::default() };
+    let producer = client.producer(config)?;
+    let log_bytes_before = target.log_bytes()?;
+    let killed = Instant::now();
+    target.kill(victim)?;
+    let deliveries = FuturesUnordered::new();
+    for one in &partitions {
+        let record = ProduceRecord::new(topic.name.as_str(), "recover");
+        let record = ProduceRecord { partition: Some(one.partition), ..record };
+        deliveries.push(producer.send(record).await);
+    }
+    let errors: Vec<_> = deliveries.filter_map(async |result| result.err()).collect().await;
+    run.set(figure::RECOVERY_S, errors.is_empty().then(|| killed.elapsed().as_secs_f64()));
+    run.set(figure::ELECTIONS_LOST, errors.len() as f64);
+    if let Some(error) = errors.first() {
+        run.failed(error.to_string(), error.outcome());
+    }
+    let alive = target.nodes().iter().filter_map(|node| usage(node.process.as_ref()?.pid).ok());
+    let peaks = alive.map(|used| used.resident_bytes_max as f64);
+    run.set(figure::RSS_BYTES_PEAK, peaks.reduce(f64::max));
+    let log_bytes = target.log_bytes()?;
+    run.set(figure::LOG_BYTES, log_bytes as f64);
+    run.set(figure::RECOVERY_LOG_BYTES, log_bytes.saturating_sub(log_bytes_before) as f64);
+    if !target.is_temporary() {
+        target.restart(victim).await?;
+    }
+    Ok(())
 }

@@ -53,6 +53,8 @@ pub(super) struct Load {
     pub(super) topic: String,
     /// The topic's partition count.
     pub(super) partitions: u32,
+    /// Each record goes to the next partition; otherwise each batch does.
+    pub(super) is_round_robin: bool,
     pub(super) payload: Payload,
     pub(super) config: ProducerConfig,
     pub(super) amount: Amount,
@@ -73,6 +75,13 @@ struct ProducerTask {
 }
 
 impl Load {
+    /// Like [`Load::run`], for a meter that nothing else uses.
+    pub(super) async fn measure(self, clients: &[Client], meter: Meter) -> anyhow::Result<Meter> {
+        let meter = Arc::new(Mutex::new(meter));
+        self.run(clients, &meter).await?;
+        Ok(Arc::into_inner(meter).context("a producer outlived its load")?.into_inner())
+    }
+
     /// Runs the load and waits until every record has completed. The producers use `clients`
     /// round-robin.
     pub(super) async fn run(
@@ -130,6 +139,7 @@ pub(super) async fn fill(
     let load = Load {
         topic: topic.to_owned(),
         partitions,
+        is_round_robin: false,
         payload: payload.clone(),
         config,
         amount: Amount::Records(records),
@@ -181,7 +191,10 @@ impl ProducerTask {
     ) -> anyhow::Result<()> {
         let timer = Timer::new()?;
         let mut chunk = Chunk::new(self.load.partitions == 1);
-        for number in 0..self.numbers_end {
+        // Producers that all began at partition 0 would reach each partition together.
+        let first = usize::try_from(self.rng.u32(..self.load.partitions))?;
+        let partitions = (0..self.load.partitions).cycle().skip(first);
+        for (number, partition) in (0..self.numbers_end).zip(partitions) {
             let now = Instant::now();
             let due = self.schedule.map_or(now, |schedule| schedule.due(number));
             if due >= self.until {
@@ -197,7 +210,10 @@ impl ProducerTask {
             }
             let value = self.value(due);
             let bytes = u32::try_from(value.len())?;
-            let record = ProduceRecord::new(self.load.topic.as_str(), value);
+            let record = ProduceRecord {
+                partition: self.load.is_round_robin.then_some(partition),
+                ..ProduceRecord::new(self.load.topic.as_str(), value)
+            };
             let mut sending = pin!(producer.send(record));
             let delivery = match futures::poll!(sending.as_mut()) {
                 Poll::Ready(delivery) => delivery,

@@ -77,6 +77,9 @@ pub(super) struct Meter {
     pub(super) any_unknown: bool,
     /// Records scheduled within the window but never sent, because the cluster could not keep up.
     pub(super) unsent: u64,
+    /// `latencies` again, split by due time into spans of length `span`. Empty unless asked for.
+    spans: Vec<Latencies>,
+    span: Duration,
     interval: Duration,
     /// The interval that is being filled.
     open: Interval,
@@ -104,6 +107,8 @@ impl Meter {
             failures: Vec::new(),
             any_unknown: false,
             unsent: 0,
+            spans: Vec::new(),
+            span: Duration::MAX,
             interval,
             open: Interval {
                 end: window.start + interval,
@@ -113,6 +118,18 @@ impl Meter {
             },
             points: Vec::new(),
         }
+    }
+
+    /// Also keeps the latencies of each `span` of the window. The last may be shorter.
+    pub(super) fn with_spans(self, span: Duration) -> Meter {
+        let count = self.window.length().as_nanos().div_ceil(span.as_nanos());
+        Meter { span, spans: (0..count).map(|_| Latencies::new()).collect(), ..self }
+    }
+
+    /// Counts the spans that have records, and a p99 of at most `p99_ms`.
+    pub(super) fn spans_within(&self, p99_ms: f64) -> usize {
+        let is_within = |span: &&Latencies| span.count() > 0 && span.percentile_ms(0.99) <= p99_ms;
+        self.spans.iter().filter(is_within).count()
     }
 
     /// Counts a completed append, successful or not.
@@ -134,7 +151,7 @@ impl Meter {
         self.acked += 1;
         let latency = at.saturating_duration_since(due);
         if self.window.contains(due) {
-            self.latencies.record(latency);
+            self.record(due, latency);
         }
         if self.window.contains(at) {
             self.roll_to(at);
@@ -163,7 +180,15 @@ impl Meter {
     pub(super) fn unsent(&mut self, due: Instant, at: Instant) {
         if self.window.contains(due) {
             self.unsent += 1;
-            self.latencies.record(at.saturating_duration_since(due));
+            self.record(due, at.saturating_duration_since(due));
+        }
+    }
+
+    fn record(&mut self, due: Instant, latency: Duration) {
+        self.latencies.record(latency);
+        if !self.spans.is_empty() {
+            let index = (due - self.window.start).as_nanos() / self.span.as_nanos();
+            self.spans[usize::try_from(index).expect("it is in the window")].record(latency);
         }
     }
 
@@ -228,6 +253,15 @@ mod tests {
             meter.acked(counted_from(due, sent), free_at, 100);
         }
         meter
+    }
+
+    #[tokio::test]
+    async fn a_slow_record_counts_against_the_span_in_which_it_was_due() {
+        let start = Instant::now();
+        let mut meter = Meter::new(Window { start, end: start + 3 * SECOND }).with_spans(SECOND);
+        meter.acked(start, start + SECOND + MS, 1);
+        meter.acked(start + SECOND, start + SECOND + MS, 1);
+        assert_eq!((meter.spans_within(20.0), meter.spans_within(2_000.0)), (1, 2));
     }
 
     #[tokio::test]

@@ -5,7 +5,7 @@
 //! - `load`, `steady`, `pace`, `chunk`, `payload`: load generation;
 //! - `meter`: throughput and latency; `sample`: resource use;
 //! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`, `keys`,
-//!   `aggregates`, `conditional`: the benchmarks;
+//!   `aggregates`, `conditional`, `mixed`: the benchmarks;
 //! - `figure`, `report`, `plot`: output.
 
 mod aggregates;
@@ -21,6 +21,7 @@ mod idle;
 mod keys;
 mod load;
 mod meter;
+mod mixed;
 mod operate;
 mod pace;
 mod payload;
@@ -35,6 +36,7 @@ mod topic;
 use tokio::time::sleep_until;
 
 use self::meter::Window;
+pub(crate) use self::mixed::args::MixedBenchArgs;
 use self::sample::{Cost, Sample};
 use self::target::Target;
 use crate::args::{BenchCommand, GlobalArgs};
@@ -60,6 +62,7 @@ async fn run_one(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<(
         BenchCommand::Keys(args) => keys::run(global, &args).await,
         BenchCommand::Aggregates(args) => aggregates::run(global, &args).await,
         BenchCommand::Conditional(args) => conditional::run(global, &args).await,
+        BenchCommand::Mixed(args) => mixed::run(global, &args).await,
         BenchCommand::Idle(args) => idle::run(global, &args).await,
         BenchCommand::Disk(args) => disk::run(global, &args).await,
         BenchCommand::Groups(args) => groups::run(global, &args).await,

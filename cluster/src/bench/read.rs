@@ -184,6 +184,7 @@ impl ReadRun<'_> {
         let load = Load {
             topic: self.topic.name.clone(),
             partitions: self.client.partition_count(&self.topic.name).await?,
+            is_round_robin: false,
             payload: self.payload.clone(),
             config: ProducerConfig::default(),
             amount: Amount::Rate(self.args.rate),
@@ -241,7 +242,7 @@ impl ReadRun<'_> {
     }
 }
 
-async fn join_readers(mut running: JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
+pub(super) async fn join_readers(mut running: JoinSet<anyhow::Result<()>>) -> anyhow::Result<()> {
     while let Some(ended) = running.join_next().await {
         ended.context("a reader panicked")??;
     }
@@ -253,7 +254,7 @@ fn value_bytes(value: Option<&Bytes>) -> u32 {
 }
 
 /// Rescans the topic from the start until the window ends.
-async fn scan_repeatedly(
+pub(super) async fn scan_repeatedly(
     mut consumer: Consumer,
     count: u64,
     meter: SharedMeter,

@@ -85,6 +85,11 @@ impl Run {
         self.set(figure::FAILED, meter.failed as f64);
         self.set(figure::UNSENT, meter.unsent as f64);
         self.points = meter.points();
+        self.add_failures(meter);
+    }
+
+    /// Records the meter's failed appends, as [`Run::failed`] does.
+    pub(super) fn add_failures(&mut self, meter: &Meter) {
         for error in &meter.failures {
             self.failed(error.to_string(), error.outcome());
         }

@@ -133,15 +133,26 @@ impl Target {
         Ok(most)
     }
 
-    /// Connects a new client, which shares no connections with others.
-    pub(super) async fn client(&self) -> anyhow::Result<Client> {
+    /// Returns the total size of the local nodes' log lines.
+    pub(super) fn log_bytes(&self) -> anyhow::Result<u64> {
+        let Cluster::Local(cluster) = &self.cluster else { return Ok(0) };
+        let files = self.nodes().iter().map(|node| cluster.dir.log_file(node.node_id));
+        files.map(|file| Ok(file.metadata().context("can't find a node's log")?.len())).sum()
+    }
+
+    /// Connects a new client, which shares no connections with others. It runs on the runtime that
+    /// awaits it.
+    pub(super) fn client(&self) -> impl Future<Output = anyhow::Result<Client>> + use<> {
         let addresses = match &self.cluster {
             Cluster::Local(cluster) => cluster.layout.addresses(),
             Cluster::Remote(addresses) => addresses.clone(),
         };
-        Client::connect_with(ClientConfig::new(addresses), self.login.clone())
-            .await
-            .context("can't reach the cluster")
+        let login = self.login.clone();
+        async {
+            Client::connect_with(ClientConfig::new(addresses), login)
+                .await
+                .context("can't reach the cluster")
+        }
     }
 
     /// Rejects a remote cluster, whose nodes can't be stopped. `bench` names the benchmark in the
@@ -204,14 +215,15 @@ impl Target {
         Ok(node_id)
     }
 
-    /// Waits for a removed node to exit by itself, then drops it from the layout.
+    /// Waits for a removed node to exit by itself, then deletes its data and its layout entry.
     pub(super) async fn forget(&mut self, node_id: u64) -> anyhow::Result<()> {
         if !self.process(node_id)?.wait_down(STOP_TIMEOUT).await {
             bail!("node {node_id} was removed and does not end");
         }
         let cluster = self.local_mut()?;
         cluster.layout.nodes.retain(|node| node.node_id != node_id);
-        cluster.dir.save(&cluster.layout)
+        cluster.dir.save(&cluster.layout)?;
+        std::fs::remove_dir_all(cluster.dir.data_dir(node_id)).context("can't delete a node's data")
     }
 
     /// Waits until every local node reports a healthy cluster.

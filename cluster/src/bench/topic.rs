@@ -47,6 +47,17 @@ impl BenchTopic {
         Ok(BenchTopic { name, is_new: true, is_temporary: true })
     }
 
+    /// Changes one of the topic's settings.
+    pub(super) async fn set(
+        &self,
+        client: &Client,
+        name: &str,
+        value: String,
+    ) -> anyhow::Result<()> {
+        let altered = client.admin().alter_topic(&self.name, [(name.to_owned(), value)]).await;
+        altered.map(drop).with_context(|| format!("can't set {name} of the topic {}", self.name))
+    }
+
     /// Waits until each partition has a leader.
     pub(super) async fn wait_for_leaders(&self, client: &Client) -> anyhow::Result<Topic> {
         let deadline = Instant::now() + LEADER_TIMEOUT;

@@ -139,6 +139,29 @@ fn nodes_are_restarted_added_and_removed_and_no_record_fails() {
 }
 
 #[test]
+fn small_appends_are_measured_beside_each_kind_of_bulk_work() {
+    let folder = tempfile::tempdir().unwrap();
+    let run = "mixed --rate 50 --producers 1 --records 2000 --target-ms 60000 --warmup 0 \
+               --seconds 2 --alone-seconds 1";
+    let mixed = object(&bench(folder.path(), run).output().unwrap());
+    for work in ["producer", "replays", "new_node"] {
+        assert!(median(&mixed, &format!("{work}_p99_ms")) > 0.0, "{mixed}");
+        assert_eq!(mixed["figures"][format!("{work}_windows_met")], mixed["figures"]["windows"]);
+    }
+    assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0, "the data is gone");
+}
+
+#[test]
+fn idle_partitions_take_appends_after_a_node_is_killed() {
+    let folder = tempfile::tempdir().unwrap();
+    let run = "idle --partitions 6 --settle 0 --seconds 1 --kill";
+    let idle = object(&bench(folder.path(), run).output().unwrap());
+    for figure in ["recovery_s", "rss_bytes_peak", "log_bytes"] {
+        assert!(median(&idle, figure) > 0.0, "{figure}");
+    }
+}
+
+#[test]
 fn an_interrupted_bench_leaves_nothing_behind() {
     let folder = tempfile::tempdir().unwrap();
     let mut child = bench(folder.path(), "append --seconds 600")
@@ -182,6 +205,7 @@ fn invalid_arguments_are_rejected_before_anything_starts() {
         "append --record-bytes 300KiB",
         "append --payload flights --batch-records 3",
         "read --mode tail --record-bytes 7",
+        "idle --kill --replicas 1",
         "append --nodes 127.0.0.1:1",
     ] {
         let folder = tempfile::tempdir().unwrap();

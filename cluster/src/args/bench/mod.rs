@@ -10,6 +10,7 @@ use clap::{Subcommand, ValueEnum};
 
 use super::read::LevelArg;
 use super::values;
+use crate::bench::MixedBenchArgs;
 
 pub(crate) use load::{BatchArgs, PayloadArg, TopicArgs, ValueArgs};
 
@@ -21,6 +22,8 @@ pub(crate) enum BenchCommand {
     Read(ReadBenchArgs),
     /// Append one record at a time
     Latency(LatencyBenchArgs),
+    /// Append small records alone and beside bulk work: their latency, and its rate
+    Mixed(MixedBenchArgs),
     /// Kill or pause leaders: the time until the next acknowledged append
     Failover(FailoverBenchArgs),
     /// Measure what partitions without traffic cost
@@ -151,6 +154,9 @@ pub(crate) struct AppendBenchArgs {
     #[arg(long, value_name = "N",
         value_parser = clap::value_parser!(u64).range(1..=10_000_000), help_heading = "The load")]
     pub(crate) rate: Option<u64>,
+    /// Send each record to the next partition, as keys spread them [default: each batch]
+    #[arg(long, help_heading = "The load")]
+    pub(crate) round_robin: bool,
     #[command(flatten)]
     pub(crate) time: TimeArgs,
     #[command(flatten)]
@@ -335,6 +341,9 @@ pub(crate) struct IdleBenchArgs {
     #[arg(long, value_name = "N", default_value_t = 100,
         value_parser = clap::value_parser!(u32).range(0..=10_000), help_heading = "The load")]
     pub(crate) wake: u32,
+    /// Then kill the node that leads most partitions, and append to all of them at once
+    #[arg(long, help_heading = "The load")]
+    pub(crate) kill: bool,
     #[command(flatten)]
     pub(crate) target: TargetArgs,
 }

@@ -25,7 +25,7 @@ use super::topic::BenchTopic;
 use crate::args::{GlobalArgs, OperateBenchArgs, PayloadArg, ValueArgs};
 use crate::latency::Latencies;
 use crate::output::live::progress;
-use crate::reconfigure::{rebalance, wait_for_node};
+use crate::reconfigure::{RebalanceResult, rebalance, wait_for_node};
 
 /// The measurement of a change continues for this long after it completes.
 const QUIET: Duration = Duration::from_secs(2);
@@ -155,34 +155,19 @@ impl Operations<'_> {
         Ok(())
     }
 
-    /// Adds a node and rebalances replicas and leaders onto it.
     async fn add(&mut self) -> anyhow::Result<(Span, u64)> {
         let begun = Instant::now();
         self.stalls.begin();
-        let node_id = self.target.add_node().await?;
-        let admin = self.admin().await?;
-        let deadline = begun + CHANGE_TIMEOUT;
-        while !is_active(&admin, node_id).await {
-            ensure!(Instant::now() < deadline, "node {node_id} did not join in time");
-            sleep(Duration::from_millis(100)).await;
-        }
-        let result = rebalance(&admin, 0, deadline, |_| ()).await?;
-        ensure!(result.left.is_none(), "the cluster was not even in time");
+        let (node_id, _) = add_node(self.target).await?;
         self.run.set(figure::ADD_S, begun.elapsed().as_secs_f64());
         sleep(QUIET).await;
         Ok((self.stalls.end(), node_id))
     }
 
-    /// Moves all replicas off a node and removes it from the cluster.
     async fn remove(&mut self, node_id: u64) -> anyhow::Result<Span> {
         let begun = Instant::now();
         self.stalls.begin();
-        let admin = self.admin().await?;
-        let removal = admin.remove_node(node_id, false).await?;
-        let deadline = begun + CHANGE_TIMEOUT;
-        let (_, done) = wait_for_node(&admin, removal.node, deadline, |_| false, |_| ()).await;
-        ensure!(done, "node {node_id} was not removed in time");
-        self.target.forget(node_id).await?;
+        remove_node(self.target, node_id).await?;
         self.run.set(figure::REMOVE_S, begun.elapsed().as_secs_f64());
         sleep(QUIET).await;
         Ok(self.stalls.end())
@@ -201,6 +186,30 @@ impl Operations<'_> {
         self.run.set(p99, latencies.percentile_ms(0.99));
         self.run.set(max, latencies.max_ms());
     }
+}
+
+/// Adds a node and rebalances replicas and leaders onto it.
+pub(super) async fn add_node(target: &mut Target) -> anyhow::Result<(u64, RebalanceResult)> {
+    let node_id = target.add_node().await?;
+    let admin = target.client().await?.admin();
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    while !is_active(&admin, node_id).await {
+        ensure!(Instant::now() < deadline, "node {node_id} did not join in time");
+        sleep(Duration::from_millis(100)).await;
+    }
+    let result = rebalance(&admin, 0, deadline, |_| ()).await?;
+    ensure!(result.left.is_none(), "the cluster was not even in time");
+    Ok((node_id, result))
+}
+
+/// Moves all replicas off a node and removes it from the cluster.
+pub(super) async fn remove_node(target: &mut Target, node_id: u64) -> anyhow::Result<()> {
+    let admin = target.client().await?.admin();
+    let removal = admin.remove_node(node_id, false).await?;
+    let deadline = Instant::now() + CHANGE_TIMEOUT;
+    let (_, done) = wait_for_node(&admin, removal.node, deadline, |_| false, |_| ()).await;
+    ensure!(done, "node {node_id} was not removed in time");
+    target.forget(node_id).await
 }
 
 async fn is_active(admin: &Admin, node_id: u64) -> bool {
