@@ -9,6 +9,7 @@ use node_core::ids::{GroupId, NodeUuid, ReplicaId};
 use node_core::limits::GROUPS_MAX;
 use node_core::metadata::MetadataCommand;
 use quipu_proto::peer::v1 as pb;
+use quipu_proto::peer::v1::raft_request::Kind;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -22,8 +23,7 @@ use node_runtime::env::in_place;
 use node_runtime::limits;
 
 type Answer<T> = Result<Response<T>, Status>;
-type AppendStream = Pin<Box<dyn Stream<Item = Result<pb::AppendEntriesResponse, Status>> + Send>>;
-type ConfirmStream = Pin<Box<dyn Stream<Item = Result<pb::ConfirmLeaderResponse, Status>> + Send>>;
+type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// The node-level service: bootstrap, node heartbeats, reports and metadata proposals.
 pub(crate) struct PeerServer(pub Arc<ClusterBootstrap>);
@@ -155,51 +155,90 @@ impl RaftServer {
         }
     }
 
-    async fn heartbeat(
+    /// Waits, before a request with entries, until the log writer has room. Waiting in the Raft core
+    /// instead would stall votes and heartbeats too.
+    async fn wait_for_capacity(&self, request: &pb::AppendEntriesRequest) {
+        if !request.entries.is_empty()
+            && let Some(cluster_node) = self.bootstrap.cluster_node()
+        {
+            // An error means that the disk has failed and the process is about to stop.
+            drop(cluster_node.writer().wait_for_capacity().await);
+        }
+    }
+
+    async fn serve_append(
         &self,
         request: pb::AppendEntriesRequest,
-    ) -> pb::heartbeats_response::Result {
-        let result = match self.replica(request.target.as_ref()) {
-            Ok(replica) => {
-                let result = replica.raft().serve_append(request).await;
-                result.map_err(|failure| failure.to_string())
-            }
-            Err(status) => Err(status.message().to_owned()),
+    ) -> Result<pb::AppendEntriesResponse, Status> {
+        let replica = self.replica(request.target.as_ref())?;
+        replica.raft().serve_append(request).await.map_err(|failure| serve_status(&failure))
+    }
+
+    async fn serve_vote(&self, request: pb::VoteRequest) -> Result<pb::VoteResponse, Status> {
+        let replica = self.replica(request.target.as_ref())?;
+        // Initialize BEFORE voting: openraft does not initialize a replica that has voted. If the
+        // candidate then died before its first append, no other replica would know the membership
+        // and be able to campaign.
+        replica.initialize().await;
+        replica.raft().serve_vote(request).await.map_err(|failure| serve_status(&failure))
+    }
+
+    async fn serve(self: Arc<Self>, request: pb::RaftRequest) -> pb::RaftResponse {
+        use pb::raft_response::Kind::{Append, Error, Vote};
+        let served = match request.kind {
+            Some(Kind::Append(append)) => self.serve_append(append).await.map(Append),
+            Some(Kind::Vote(vote)) => Box::pin(self.serve_vote(vote)).await.map(Vote),
+            None => Err(Status::unimplemented("this kind of request is not supported")),
         };
-        match result {
-            Ok(response) => {
-                pb::heartbeats_response::Result { response: Some(response), error: String::new() }
+        let kind = served.unwrap_or_else(|status| Error(status.message().to_owned()));
+        pb::RaftResponse { id: request.id, kind: Some(kind) }
+    }
+
+    /// Reads a stream as fast as the log writer takes its entries, until it fails.
+    fn admitted<T: Send + Sync + 'static>(
+        &self,
+        requests: Streaming<T>,
+        append_of: fn(&T) -> Option<&pb::AppendEntriesRequest>,
+    ) -> impl Stream<Item = (Arc<Self>, T)> + Send + use<T> {
+        let start = (Arc::new(self.clone()), Box::new(requests));
+        let requests = futures::stream::unfold(start, move |(server, mut requests)| async move {
+            let request = requests.message().await.ok()??;
+            if let Some(append) = append_of(&request) {
+                server.wait_for_capacity(append).await;
             }
-            Err(error) => pb::heartbeats_response::Result { response: None, error },
-        }
+            Some(((server.clone(), request), (server, requests)))
+        });
+        requests.take_until(self.stop.clone().cancelled_owned())
     }
 }
 
 #[tonic::async_trait]
 impl pb::raft_server::Raft for RaftServer {
-    type AppendEntriesStream = AppendStream;
-    type ConfirmLeaderStream = ConfirmStream;
+    type ExchangeStream = Responses<pb::RaftResponse>;
+    type AppendEntriesStream = Responses<pb::AppendEntriesResponse>;
+    type ConfirmLeaderStream = Responses<pb::ConfirmLeaderResponse>;
+
+    async fn exchange(
+        &self,
+        request: Request<Streaming<pb::RaftRequest>>,
+    ) -> Answer<Self::ExchangeStream> {
+        let requests = self.admitted(request.into_inner(), |request| match &request.kind {
+            Some(Kind::Append(append)) => Some(append),
+            Some(Kind::Vote(_)) | None => None,
+        });
+        // The futures get their first poll in the order in which they are added.
+        let responses = requests.map(|(server, request)| server.serve(request));
+        let responses = responses.buffer_unordered(limits::RAFT_REQUESTS_SERVED_MAX);
+        Ok(Response::new(responses.map(Ok).boxed()))
+    }
 
     async fn append_entries(
         &self,
         request: Request<Streaming<pb::AppendEntriesRequest>>,
-    ) -> Answer<AppendStream> {
-        let mut requests = request.into_inner();
-        let first = requests.message().await?;
-        let first = first.ok_or_else(|| Status::invalid_argument("an empty stream"))?;
-        let replica = self.replica(first.target.as_ref())?;
-        let rest = futures::stream::unfold(requests, |mut requests| async move {
-            let next: Option<pb::AppendEntriesRequest> = requests.message().await.ok().flatten();
-            next.map(|next| (next, requests))
-        });
-        let target = first.target.clone();
-        let all = futures::stream::iter([first]).chain(rest);
-        // A stream is for one replica, and ends if the sender changes the target.
-        let all = all.take_while(move |request| futures::future::ready(request.target == target));
-        let responses = replica.raft().serve_appends(all);
-        let responses =
-            responses.map(|response| response.map_err(|failure| serve_status(&failure)));
-        Ok(Response::new(Box::pin(responses)))
+    ) -> Answer<Self::AppendEntriesStream> {
+        let requests = self.admitted(request.into_inner(), |request| Some(request));
+        let responses = requests.map(async |(server, request)| server.serve_append(request).await);
+        Ok(Response::new(responses.buffered(limits::APPENDS_IN_FLIGHT_MAX).boxed()))
     }
 
     async fn heartbeats(
@@ -210,7 +249,14 @@ impl pb::raft_server::Raft for RaftServer {
         if heartbeats.len() > limits::HEARTBEATS_QUEUED_MAX {
             return Err(Status::invalid_argument("too many heartbeats in one call"));
         }
-        let results = heartbeats.into_iter().map(|heartbeat| self.heartbeat(heartbeat));
+        let results = heartbeats.into_iter().map(async |heartbeat| {
+            self.wait_for_capacity(&heartbeat).await;
+            let (response, error) = match self.serve_append(heartbeat).await {
+                Ok(response) => (Some(response), String::new()),
+                Err(status) => (None, status.message().to_owned()),
+            };
+            pb::heartbeats_response::Result { response, error }
+        });
         let results = futures::future::join_all(results).await;
         Ok(Response::new(pb::HeartbeatsResponse { results }))
     }
@@ -218,7 +264,7 @@ impl pb::raft_server::Raft for RaftServer {
     async fn confirm_leader(
         &self,
         request: Request<Streaming<pb::ConfirmLeaderRequest>>,
-    ) -> Answer<ConfirmStream> {
+    ) -> Answer<Self::ConfirmLeaderStream> {
         let server = self.clone();
         let requests = request.into_inner().take_until(self.stop.clone().cancelled_owned());
         let responses = requests.map(move |request| {
@@ -238,14 +284,7 @@ impl pb::raft_server::Raft for RaftServer {
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> Answer<pb::VoteResponse> {
-        let request = request.into_inner();
-        let replica = self.replica(request.target.as_ref())?;
-        // Initialize BEFORE voting: openraft does not initialize a replica that has voted. If the
-        // candidate then died before its first append, no other replica would know the membership
-        // and be able to campaign.
-        replica.initialize().await;
-        let response = replica.raft().serve_vote(request).await;
-        Ok(Response::new(response.map_err(|failure| serve_status(&failure))?))
+        self.serve_vote(request.into_inner()).await.map(Response::new)
     }
 
     async fn transfer_leader(

@@ -5,11 +5,41 @@ use std::sync::atomic::Ordering;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
+use tokio::time::{Instant, timeout_at};
 
 use super::group::RaftGroup;
 use node_runtime::limits;
 
+/// How a replica starts an election.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Campaign {
+    /// See [`RaftGroup::elect`].
+    PreVote,
+    /// See [`RaftGroup::take_over`].
+    TakeOver,
+}
+
 impl RaftGroup {
+    /// Campaigns when the node has room for another election, if `is_needed` still holds by then.
+    pub async fn campaign(&self, how: Campaign, is_needed: impl FnOnce() -> bool) {
+        let _permit = self.shared.elections.acquire().await;
+        if !is_needed() {
+            return;
+        }
+        let term = self.summary().term;
+        let deadline = Instant::now() + limits::ELECTION_COUNTED_FOR;
+        match how {
+            Campaign::PreVote => self.elect().await,
+            Campaign::TakeOver => drop(timeout_at(deadline, self.take_over()).await),
+        }
+        self.until(deadline, || self.is_led_after(term)).await;
+    }
+
+    fn is_led_after(&self, term: u64) -> bool {
+        let summary = self.summary();
+        summary.term > term && summary.committed_in_term
+    }
+
     /// Starts an election with a pre-vote, so that it does not disturb a working leader.
     pub async fn elect(&self) {
         drop(self.raft().trigger().elect(true).await);
@@ -25,6 +55,7 @@ impl RaftGroup {
     /// have expired. Voters treat it as a leadership transfer. That is safe because reads never
     /// rely on leases, but each needless call costs an election.
     pub async fn take_over(&self) {
+        let term = self.summary().term;
         let request = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow_watched();
@@ -43,7 +74,7 @@ impl RaftGroup {
             None => return self.elect().await,
         };
         match handed {
-            Ok(Ok(())) => self.elect_if_undecided().await,
+            Ok(Ok(())) => self.elect_if_undecided(term).await,
             Ok(Err(refused @ TransferLeaderError::LogNotFlushed { .. })) => {
                 tracing::info!(group = %self.group(), %refused, "takes over by an election");
                 drop(self.raft().trigger().elect(false).await);
@@ -57,8 +88,14 @@ impl RaftGroup {
     /// Campaigns again if this replica is still a candidate after a short wait. An earlier
     /// candidate with a shorter log may have used up the term in which this one would have won, and
     /// waiting for the next turn would delay failover.
-    async fn elect_if_undecided(&self) {
-        tokio::time::sleep(limits::ELECTION_DECIDED_WITHIN).await;
+    async fn elect_if_undecided(&self, term: u64) {
+        // Among many elections, a slow one is no sign of a split vote.
+        let is_crowded =
+            || self.shared.elections.available_permits() < limits::ELECTIONS_AT_ONCE / 2;
+        let deadline = Instant::now() + limits::ELECTION_DECIDED_WITHIN;
+        if self.until(deadline, || self.is_led_after(term)).await || is_crowded() {
+            return;
+        }
         let own_vote = {
             let metrics = self.raft().metrics();
             let vote = metrics.borrow_watched().vote;

@@ -26,10 +26,11 @@ use super::handover::ProposalPause;
 use super::log_store::{GroupLog, LogStore};
 use super::machine::Machine;
 use super::network::Network;
+use super::open::SharedLimits;
 use super::rounds::{ReadRounds, confirmed_index};
 use super::transfer::Transfers;
 use super::types::{Applied, Command, Raft, ReplicaNode, Reply, Types, WriteResult, term_of};
-use node_runtime::limits;
+use node_runtime::run_queue::TaskGroup;
 
 /// Why a proposal, a read index or another operation on a group failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -95,14 +96,6 @@ pub struct GroupStatus {
     pub matched: BTreeMap<ReplicaId, Option<u64>>,
 }
 
-impl GroupStatus {
-    /// Whether every member has the leader's whole log. Meaningful only on the leader.
-    pub fn all_caught_up(&self) -> bool {
-        let mut members = self.members.keys();
-        members.all(|member| self.matched.get(member).copied().flatten() == self.last_index)
-    }
-}
-
 /// The part of a replica's status that hot paths need. Unlike [`GroupStatus`] it does not allocate.
 #[derive(Debug, Clone, Copy)]
 pub struct RaftSummary {
@@ -130,6 +123,7 @@ pub(super) struct GroupParts {
     pub(super) applied_end: watch::Receiver<u64>,
     /// If the last quorum acknowledgement is older than this, a write first waits for heartbeats.
     pub(super) quorum_fresh: Duration,
+    pub(super) shared: Arc<SharedLimits>,
 }
 
 /// One replica of one group.
@@ -139,7 +133,9 @@ pub struct RaftGroup {
     raft: Raft,
     log: Arc<GroupLog>,
     applied_end: watch::Receiver<u64>,
-    quorum_fresh: Duration,
+    pub(super) quorum_fresh: Duration,
+    pub(super) shared: Arc<SharedLimits>,
+    tasks: Arc<TaskGroup>,
     pub(super) pause: ProposalPause,
     rounds: ReadRounds,
     confirmer: Confirmer,
@@ -202,14 +198,15 @@ impl RaftGroup {
             notices,
             applied_end,
             quorum_fresh,
+            shared,
         } = parts;
 
         let store = LogStore(log.clone());
         // A root span, because the group outlives the request that created it.
         let span = tracing::info_span!(parent: None, "raft", %group, %replica);
-        let raft =
-            Raft::new(replica.0, config, network.clone(), store, machine).instrument(span).await;
-        let raft = raft.map_err(stopped)?;
+        let tasks = network.tasks.clone();
+        let raft = Raft::new(replica.0, config, network.clone(), store, machine).instrument(span);
+        let raft = tasks.scope(Box::pin(raft)).await.map_err(stopped)?;
         let pause = ProposalPause::default();
         let rounds = ReadRounds::default();
         let transfers = network.transfers.clone();
@@ -221,6 +218,8 @@ impl RaftGroup {
             log,
             applied_end,
             quorum_fresh,
+            shared,
+            tasks,
             pause,
             rounds,
             confirmer,
@@ -308,36 +307,6 @@ impl RaftGroup {
         match tokio::time::timeout_at(deadline, proposed.outcome()).await {
             Ok(outcome) => outcome,
             Err(_) => Err(RaftGroupError::OutcomeUnknown),
-        }
-    }
-
-    fn has_fresh_quorum(&self, summary: &RaftSummary) -> bool {
-        summary.sole_voter || summary.quorum_age.is_some_and(|age| age < self.quorum_fresh)
-    }
-
-    /// Waits until this leader has a recent acknowledgement from a majority, which openraft
-    /// requires for a write. A quiesced leader has none, so this triggers heartbeats.
-    pub async fn ensure_writable(&self, deadline: Instant) -> Result<(), RaftGroupError> {
-        self.pause.wait().await;
-        loop {
-            let summary = self.summary();
-            match summary.role {
-                Role::Leader => {}
-                Role::Stopped => return Err(stopped("the group's core has ended")),
-                Role::Follower | Role::Candidate | Role::Learner => {
-                    return Err(RaftGroupError::NotLeader { leader: self.status().leader });
-                }
-            }
-            if self.has_fresh_quorum(&summary) {
-                return Ok(());
-            }
-            self.raft.trigger().heartbeat().await.map_err(stopped)?;
-            let now = Instant::now();
-            if now >= deadline {
-                return Err(RaftGroupError::NoQuorum);
-            }
-            let again = deadline.min(now + limits::QUORUM_RETRY);
-            self.until(again, || self.has_fresh_quorum(&self.summary())).await;
         }
     }
 
@@ -455,9 +424,10 @@ impl RaftGroup {
         }
     }
 
-    /// Enables or disables the election and heartbeat timers. A quiesced group runs without them.
-    pub fn set_timers(&self, on: bool) {
-        self.raft.runtime_config().tick(on);
+    /// The group's tasks. Those of an urgent group run first, and its entries have a connection of
+    /// their own.
+    pub fn tasks(&self) -> &Arc<TaskGroup> {
+        &self.tasks
     }
 
     /// Triggers a snapshot of the state machine, after which openraft purges the log up to it.

@@ -4,11 +4,11 @@
 //! applies committed entries to the caller's [`StateMachine`].
 //!
 //! - API: `group` (proposals, status), `membership`, `serve` (requests from other replicas),
-//!   `election`, `handover` (leadership transfer), `leadership` (waiting for its loss).
+//!   `election`, `heartbeat`, `handover` (leadership transfer), `leadership` (waiting for it).
 //! - Linearizable reads: `confirm` (leadership check), `rounds` (batching of readers).
 //! - openraft's traits: `log_store` with its cache `tail`, `machine`, `network`, `runtime`,
 //!   `types`. `wire` has the encodings.
-//! - Replication streams: `commit_notices` (delays empty requests), `in_flight` (send times),
+//! - `replication`, with `commit_notices` (delays empty requests), `in_flight` (send times),
 //!   `purge_guard` (ends streams that need a snapshot), `transfer` (snapshots in pages).
 //! - [`peer`]: the gRPC connections that all groups share.
 //! - For tests and the simulator: [`harness`], [`probe`], and `planted` (planted bugs).
@@ -21,6 +21,7 @@ mod election;
 mod group;
 mod handover;
 pub mod harness;
+mod heartbeat;
 mod in_flight;
 mod leadership;
 mod log_store;
@@ -33,6 +34,7 @@ pub mod peer;
 mod planted;
 pub mod probe;
 mod purge_guard;
+mod replication;
 mod rounds;
 mod runtime;
 mod serve;
@@ -42,9 +44,10 @@ mod transfer;
 mod types;
 mod wire;
 
+pub use election::Campaign;
 pub use group::{GroupStatus, RaftGroup, RaftGroupError, RaftSummary, ReplicaAddr, Role};
 pub use log_store::{EntrySource, GroupLog, LogCommandBytes, UnrepairedError};
-pub use open::{GroupContext, OpenLog, RaftTiming, open_group, open_log};
+pub use open::{GroupContext, OpenLog, RaftTiming, SharedLimits, open_group, open_log};
 pub use serve::{ServeError, entry_for_repair, serve_stored_entry};
 pub use state_machine::{AppliedRows, Page, SnapshotPages, Staged, StateMachine, StateSnapshot};
 pub use types::{Applied, ReplicaNode};

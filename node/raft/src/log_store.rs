@@ -128,7 +128,7 @@ impl GroupLog {
     pub(super) async fn open_repairing(parts: LogParts, repairs: bool) -> io::Result<Arc<Self>> {
         let LogParts { group, engine, writer, repair, keeps_committed, metrics } = parts;
         let write_state = Mutex::new(WriteState { repairs, ..WriteState::default() });
-        let tail = Mutex::default();
+        let tail = Mutex::new(Tail::new(&metrics));
         let log =
             Self { group, engine, writer, repair, keeps_committed, tail, write_state, metrics };
         let log = Arc::new(log);
@@ -308,6 +308,18 @@ impl GroupLog {
             }
         }
         Ok(entries)
+    }
+
+    /// The indexes of the entries in memory. The range ends where the log ends.
+    pub(super) fn cached_range(&self) -> Range<u64> {
+        let tail = self.lock();
+        let end = tail.last.map_or(0, |last| last.index() + 1);
+        tail.entries.front().map_or(end, |first| first.log_id.index())..end
+    }
+
+    /// Frees the entries that the disk has, when the group is quiesced.
+    pub fn release_memory(&self) {
+        self.lock().release();
     }
 
     pub(crate) fn is_purged(&self, index: u64) -> bool {

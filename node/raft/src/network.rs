@@ -15,24 +15,27 @@ use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
-    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use quipu_proto::peer::v1 as pb;
+use quipu_proto::peer::v1::raft_request::Kind as Request;
+use quipu_proto::peer::v1::raft_response::Kind as Response;
+use tokio::sync::oneshot::error::RecvError;
+use tokio::time::timeout;
 use uuid::Uuid;
 
 use super::commit_notices::CommitNotices;
-use super::in_flight::InFlight;
 use super::log_store::GroupLog;
-use super::purge_guard::PurgeGuard;
+use super::replication::{Progress, replicate};
 use super::transfer::Transfers;
 use super::types::{ReplicaNode, Snapshot, Types, Vote};
 use super::wire::{self, MalformedError};
-use crate::peer::{PeerError, PeerLink, Peers};
-use node_runtime::limits;
+use crate::peer::{Lane, PeerError, PeerLink, Peers};
 use node_runtime::metrics::Metrics;
+use node_runtime::run_queue::TaskGroup;
 
-type RpcError = RPCError<Types>;
+pub(super) type RpcError = RPCError<Types>;
 type AppendResponses<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RpcError>>;
 
 /// Creates the [`Route`]s of one group.
@@ -47,20 +50,20 @@ pub(super) struct Network {
     pub(super) notices: CommitNotices,
     pub(super) transfers: Arc<Transfers>,
     pub(super) metrics: Arc<Metrics>,
+    pub(super) tasks: Arc<TaskGroup>,
+    /// The other groups are few and small, and all nodes depend on them, so they are never paced.
+    pub(super) is_partition: bool,
 }
 
 /// openraft's client for one remote replica.
 pub(super) struct Route {
-    target: pb::Target,
-    peers: Arc<Peers>,
+    pub(super) target: pb::Target,
+    pub(super) network: Box<Network>,
     node: NodeUuid,
     /// The node's address when it became a member; a fallback if no newer one is known.
     address: String,
     purpose: Purpose,
-    log: Arc<GroupLog>,
-    notices: CommitNotices,
-    transfers: Arc<Transfers>,
-    metrics: Arc<Metrics>,
+    pub(super) progress: Progress,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -73,19 +76,14 @@ impl Network {
     fn route(&self, replica: u64, node: &ReplicaNode, purpose: Purpose) -> Route {
         Route {
             target: wire::target(self.cluster_id, self.group, ReplicaId(replica)),
-            peers: self.peers.clone(),
+            network: Box::new(self.clone()),
             node: NodeUuid(node.uuid),
             address: node.address.clone(),
             purpose,
-            log: self.log.clone(),
-            notices: self.notices.clone(),
-            transfers: self.transfers.clone(),
-            metrics: self.metrics.clone(),
+            progress: Progress::default(),
         }
     }
-}
 
-impl Network {
     /// Whether the remote `replica` still follows the leader that `vote` names.
     pub(super) async fn confirm(&self, replica: u64, node: &ReplicaNode, vote: &Vote) -> bool {
         let request = pb::ConfirmLeaderRequest {
@@ -111,12 +109,24 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-/// The entries that the remote replica needs are purged from the leader's log.
-#[derive(Debug, thiserror::Error)]
-#[error("the entries that it lacks are purged here: it needs a snapshot")]
-struct NeedsSnapshotError;
+pub(super) fn append_result(
+    reply: Result<Response, RecvError>,
+) -> Result<StreamAppendResult<Types>, RpcError> {
+    match reply {
+        Ok(Response::Append(response)) => Ok(wire::append_result_from_pb(response)?),
+        other => Err(failure(other)),
+    }
+}
 
-fn unreachable(error: impl std::error::Error + 'static) -> RpcError {
+fn failure(reply: Result<Response, RecvError>) -> RpcError {
+    match reply {
+        Ok(Response::Error(reason)) => unreachable(io::Error::other(reason)),
+        Ok(_) => MalformedError("response").into(),
+        Err(_) => unreachable(io::Error::other("the connection has failed or timed out")),
+    }
+}
+
+pub(super) fn unreachable(error: impl std::error::Error + 'static) -> RpcError {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
@@ -135,19 +145,29 @@ impl From<PeerError> for RpcError {
 impl Route {
     /// Looks the link up for each call, because openraft keeps a route for a whole term and the
     /// node's address may change meanwhile.
-    fn link(&self) -> Arc<PeerLink> {
-        self.peers.link(self.node, &self.address)
+    pub(super) fn link(&self) -> Arc<PeerLink> {
+        self.network.peers.link(self.node, &self.address)
     }
 
-    /// Sends one heartbeat, batched with those of other groups.
     async fn heartbeat(
         &self,
-        request: &AppendEntriesRequest<Types>,
-        deadline: Duration,
+        request: AppendEntriesRequest<Types>,
     ) -> Result<StreamAppendResult<Types>, RpcError> {
-        let request = wire::append_to_pb(self.target.clone(), request);
-        let response = self.link().heartbeat(request, deadline).await?;
-        Ok(wire::append_result_from_pb(response)?)
+        let request = Request::Append(wire::append_to_pb(self.target.clone(), &request));
+        let reply = self.link().send(Lane::Control, request)?;
+        append_result(reply.await)
+    }
+
+    async fn request_vote(
+        &self,
+        request: pb::VoteRequest,
+        deadline: Duration,
+    ) -> Result<VoteResponse<Types>, RpcError> {
+        let reply = self.link().send(Lane::Control, Request::Vote(request))?;
+        match timeout(deadline, reply).await.map_err(unreachable)? {
+            Ok(Response::Vote(response)) => Ok(wire::vote_response_from_pb(response)?),
+            other => Err(failure(other)),
+        }
     }
 }
 
@@ -159,67 +179,24 @@ impl RaftNetworkV2<Types> for Route {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
-        let mut responses =
-            self.stream_append(futures::stream::iter([request]), option.clone()).await?;
-        match tokio::time::timeout(option.hard_ttl(), responses.next()).await {
-            Ok(Some(response)) => Ok(match response? {
-                Ok(_) => AppendEntriesResponse::Success,
-                Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-                Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-            }),
-            Ok(None) => Err(unreachable(io::Error::from(io::ErrorKind::UnexpectedEof))),
-            Err(_) => Err(unreachable(io::Error::from(io::ErrorKind::TimedOut))),
-        }
+        Ok(timeout(option.hard_ttl(), self.heartbeat(request)).await.map_err(unreachable)??.into())
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> BoxFuture<'s, Result<AppendResponses<'s>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        async move {
-            // Take the first request BEFORE connecting: openraft's back-off waits inside `input`,
-            // so connecting first would bypass it.
-            let in_flight = InFlight::default();
-            let mut input = in_flight.requests(input);
-            let Some(first) = input.next().await else {
-                return Ok(futures::stream::empty().boxed());
-            };
-            if self.purpose == Purpose::Heartbeats {
-                let response = self.heartbeat(&first, option.hard_ttl()).await;
-                return Ok(futures::stream::iter([response]).boxed());
-            }
-            let target = self.target.clone();
-            let log = self.log.clone();
-            let guard = PurgeGuard::default();
-            let requests = futures::stream::iter([first]).chain(input);
-            let requests = guard.clone().watch(requests, move |index| log.is_purged(index));
-            let sent = in_flight.clone();
-            let requests = self.notices.hold(requests, move || sent.superseded());
-            #[cfg(quipu_zoo)]
-            let sent = super::planted::Sent::default();
-            #[cfg(quipu_zoo)]
-            let requests = requests.inspect({
-                let sent = sent.clone();
-                move |request| sent.note(request)
-            });
-            let requests =
-                requests.map(move |request| wire::append_to_pb(target.clone(), &request));
-            let responses = self.link().append_entries(requests).await?;
-            let responses = responses.map(|response| Ok(wire::append_result_from_pb(response?)?));
-            #[cfg(quipu_zoo)]
-            let responses =
-                responses.map(move |response| response.map(|response| sent.count(response)));
-            let responses = in_flight.responses(responses.boxed());
-            let behind = move || guard.has_tripped().then(|| Err(unreachable(NeedsSnapshotError)));
-            Ok(responses
-                .chain(futures::stream::iter(std::iter::once_with(behind).flatten()))
-                .boxed())
-        }
-        .boxed()
+        let route = &*self;
+        let responses = match route.purpose {
+            // openraft sets a timeout of its own.
+            Purpose::Heartbeats => input.then(|request| route.heartbeat(request)).boxed(),
+            Purpose::Entries => replicate(route, input),
+        };
+        std::future::ready(Ok(responses)).boxed()
     }
 
     async fn vote(
@@ -228,8 +205,7 @@ impl RaftNetworkV2<Types> for Route {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
         let request = wire::vote_request_to_pb(self.target.clone(), &request, false);
-        let response = self.link().vote(request, option.hard_ttl()).await?;
-        Ok(wire::vote_response_from_pb(response)?)
+        self.request_vote(request, option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -238,8 +214,7 @@ impl RaftNetworkV2<Types> for Route {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
         let request = wire::vote_request_to_pb(self.target.clone(), &request, true);
-        let response = self.link().vote(request, option.hard_ttl()).await?;
-        Ok(wire::vote_response_from_pb(response)?)
+        self.request_vote(request, option.hard_ttl()).await
     }
 
     async fn full_snapshot(
@@ -263,8 +238,12 @@ impl RaftNetworkV2<Types> for Route {
             data: snapshot.snapshot.clone(),
             page: None,
         };
-        let link = self.link();
-        let sending = self.transfers.send(&link, ReplicaId(self.target.replica), request);
+        let sending = async {
+            self.progress.back_off(self.link().pacing()).await.map_err(io::Error::other)?;
+            let (link, replica) = (self.link(), ReplicaId(self.target.replica));
+            let sent = self.network.transfers.send(&link, replica, request).await;
+            sent.inspect_err(|_| self.progress.failed())
+        };
         let response = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
@@ -274,10 +253,11 @@ impl RaftNetworkV2<Types> for Route {
             RPCError::Unreachable(error) => StreamingError::Unreachable(error),
             other => StreamingError::Unreachable(Unreachable::new(&other)),
         };
-        let response = response.inspect_err(|error| self.log.note_damaged_row(error));
+        let response = response.inspect_err(|error| self.network.log.note_damaged_row(error));
         let (response, bytes) = response.map_err(|error| failed(unreachable(error)))?;
-        self.metrics.raft.snapshots_sent.inc();
-        self.metrics.raft.snapshots_sent_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
+        let metrics = &self.network.metrics.raft;
+        metrics.snapshots_sent.inc();
+        metrics.snapshots_sent_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
         let vote = wire::vote_from_pb(response.vote).map_err(|error| failed(error.into()))?;
         Ok(SnapshotResponse::new(vote))
     }
@@ -298,6 +278,7 @@ impl RaftNetworkV2<Types> for Route {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(limits::REPLICATION_BACKOFF)))
+        // `Progress::back_off` does the waiting: openraft's comes after it has read the entries.
+        Some(Backoff::new(std::iter::repeat(Duration::from_millis(1))))
     }
 }

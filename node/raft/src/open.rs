@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use node_core::ids::{GroupId, ReplicaId};
 use openraft::SnapshotPolicy;
+use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use super::commit_notices::CommitNotices;
@@ -20,6 +21,7 @@ use crate::peer::Peers;
 use node_runtime::config::NodeConfig;
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
+use node_runtime::run_queue::RunQueue;
 use node_storage::Engine;
 use node_storage::log_writer::LogWriter;
 
@@ -27,7 +29,7 @@ use node_storage::log_writer::LogWriter;
 #[derive(Debug, Clone, Copy)]
 pub struct RaftTiming {
     /// The minimum election timeout; the maximum is twice that.
-    pub(crate) election: Duration,
+    pub election: Duration,
     /// The heartbeat interval of an active group.
     pub heartbeat: Duration,
 }
@@ -50,6 +52,24 @@ pub struct GroupContext {
     pub timing: RaftTiming,
     /// The number of entries that a table group's log keeps before its snapshot.
     pub entries_kept: u64,
+    pub shared: Arc<SharedLimits>,
+}
+
+/// The limits that apply to all groups of a node together.
+pub struct SharedLimits {
+    run_queue: Arc<RunQueue>,
+    pub(super) elections: Semaphore,
+    pub(super) quorum_checks: Semaphore,
+}
+
+impl SharedLimits {
+    pub fn new(run_queue: Arc<RunQueue>) -> Arc<Self> {
+        Arc::new(Self {
+            run_queue,
+            elections: Semaphore::new(limits::ELECTIONS_AT_ONCE),
+            quorum_checks: Semaphore::new(limits::QUORUM_CHECKS_AT_ONCE),
+        })
+    }
 }
 
 /// Options for [`open_log`].
@@ -89,7 +109,8 @@ pub fn open_group(
     Box::pin(async move {
         // If the log is the data, its snapshot is at the log start, and the purge must reach it
         // exactly.
-        let entries_kept = if state.keeps_snapshots() { context.entries_kept } else { 0 };
+        let is_partition = !state.keeps_snapshots();
+        let entries_kept = if is_partition { 0 } else { context.entries_kept };
         let config = config(context.timing, entries_kept)?;
         let metrics = context.metrics.clone();
         let installed = Box::new(move |bytes: usize| {
@@ -104,7 +125,11 @@ pub fn open_group(
             GroupId::METADATA => CommitNotices::at_once(),
             _ => CommitNotices::new(),
         };
+        let tasks = context.shared.run_queue.group();
+        tasks.set_urgent(!is_partition);
         let network = Network {
+            tasks,
+            is_partition,
             notices: notices.clone(),
             transfers,
             cluster_id: context.cluster_id,
@@ -127,6 +152,7 @@ pub fn open_group(
             notices,
             applied_end,
             quorum_fresh,
+            shared: context.shared.clone(),
         };
         let raft = RaftGroup::open(parts).await?;
         opened.allow_repair();
@@ -139,7 +165,8 @@ fn config(timing: RaftTiming, entries_kept: u64) -> Result<Arc<openraft::Config>
     let election = ms(timing.election);
     let config = openraft::Config {
         cluster_name: "quipu".to_owned(),
-        heartbeat_interval: ms(timing.heartbeat),
+        // Without ticks this is only the timeout of a heartbeat. It must be below the next value.
+        heartbeat_interval: election - 1,
         election_timeout_min: election,
         election_timeout_max: election * 2,
         max_payload_entries: limits::REPLICATE_ENTRIES_MAX,
@@ -147,7 +174,7 @@ fn config(timing: RaftTiming, entries_kept: u64) -> Result<Arc<openraft::Config>
         max_in_snapshot_log_to_keep: entries_kept,
         purge_batch_size: 1,
         install_snapshot_timeout: ms(limits::SNAPSHOT_TIMEOUT),
-        // The liveness layer enables the timers with `RaftGroup::set_timers`.
+        // The failover monitor triggers heartbeats and elections.
         enable_tick: false,
         enable_pre_vote: Some(true),
         // A restarted leader must be re-elected: its applied state may lag what it acknowledged.
@@ -168,12 +195,8 @@ mod tests {
 
     #[test]
     fn the_configured_timeouts_reach_openraft() {
-        let node = NodeConfig {
-            election_timeout: Duration::from_secs(5),
-            heartbeat: Duration::from_millis(700),
-            ..NodeConfig::default()
-        };
+        let node = NodeConfig { election_timeout: Duration::from_secs(5), ..NodeConfig::default() };
         let config = config(RaftTiming::from(&node), 0).expect("valid");
-        assert_eq!((config.election_timeout_min, config.heartbeat_interval), (5_000, 700));
+        assert_eq!((config.election_timeout_min, config.election_timeout_max), (5_000, 10_000));
     }
 }

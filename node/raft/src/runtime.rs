@@ -2,13 +2,19 @@
 //!
 //! That randomness is seeded on a simulation's thread and comes from entropy elsewhere, so
 //! simulations and releases run the same type. openraft's own seeded runtime panics outside its
-//! scope. The clock can be frozen, which `in_flight` uses to backdate requests.
+//! scope. The clock can be frozen, which `in_flight` uses to backdate requests. Tasks run in
+//! their group's [`TaskGroup`], and the channels are smaller than tokio's.
+
+mod mpsc;
+mod watch;
 
 use std::cell::Cell;
 use std::future::Future;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use node_runtime::run_queue::TaskGroup;
 use openraft::type_config::AsyncRuntime;
 use openraft_rt::OptionalSend;
 use openraft_rt_tokio::TokioRuntime;
@@ -95,8 +101,8 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = StdRng;
-    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Mpsc = mpsc::BoxedMpsc;
+    type Watch = watch::SmallWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
@@ -105,7 +111,11 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        let future: BoxFuture<'static, T::Output> = Box::pin(future);
+        match TaskGroup::current() {
+            Some(group) => group.spawn(future),
+            None => TokioRuntime::spawn(future),
+        }
     }
     fn sleep(duration: Duration) -> Self::Sleep {
         TokioRuntime::sleep(duration)
@@ -139,5 +149,13 @@ impl AsyncRuntime for Runtime {
         F: Future<Output = T>,
     {
         self.0.block_on(future)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[tokio::test(flavor = "multi_thread")]
+    async fn the_channels_behave_as_openraft_requires() {
+        openraft_rt::testing::Suite::<super::Runtime>::test_all().await;
     }
 }

@@ -1,23 +1,19 @@
 //! Handles requests from other replicas: appends, votes, snapshots, transfers, read index, repairs.
 
-use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use futures::{Stream, StreamExt};
 use node_core::ids::GroupId;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::TransferLeaderRequest;
-use parking_lot::Mutex;
+use openraft::raft::{AppendEntriesResponse, StreamAppendError, TransferLeaderRequest};
 use quipu_proto::peer::v1 as pb;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::unconstrained;
 
 use super::group::{RaftGroup, RaftGroupError, Role};
 use super::log_store::{committed_end, purged_end, stored_entry};
 use super::types::{LogId, Snapshot, SnapshotMeta, Vote};
 use super::wire::{self, MalformedError};
-use node_runtime::limits;
 use node_storage::Engine;
 use node_storage::entry::StoredEntry;
 
@@ -41,84 +37,38 @@ fn stopped(error: impl std::error::Error + Send + Sync + 'static) -> ServeError 
     ServeError::Raft(super::group::stopped(error))
 }
 
-/// The semaphore permits that a request holds until its response: one per payload byte.
-fn permits_of(request: &pb::AppendEntriesRequest) -> u32 {
-    let bytes: usize = request.entries.iter().map(|entry| entry.payload.len()).sum();
-    u32::try_from(bytes.clamp(1, limits::APPEND_STREAM_BYTES_MAX)).unwrap_or(u32::MAX)
-}
-
 impl RaftGroup {
-    /// Serves a stream of appends, in order. A malformed request ends the stream.
+    /// Serves an append. The first poll passes it to the Raft core, which fixes its order.
     ///
-    /// Reading pauses while [`limits::APPEND_STREAM_BYTES_MAX`] are in flight, the log writer's
-    /// queue is full, or apply is far behind. openraft has no back-pressure, so a leader that
-    /// outruns this replica would otherwise exhaust its memory.
-    pub fn serve_appends(
-        &self,
-        requests: impl Stream<Item = pb::AppendEntriesRequest> + Send + 'static,
-    ) -> impl Stream<Item = Result<pb::AppendEntriesResponse, ServeError>> + Send + 'static {
-        let permits = Arc::new(Semaphore::new(limits::APPEND_STREAM_BYTES_MAX));
-        let in_flight: Arc<Mutex<VecDeque<OwnedSemaphorePermit>>> = Arc::default();
-        let held = in_flight.clone();
-        let log = self.log().clone();
-        let raft = self.raft().clone();
-        let applied_end = self.applied_end();
-        let requests = requests.then(move |request| {
-            let permits = permits.clone();
-            let held = held.clone();
-            let log = log.clone();
-            let must_apply = !request.entries.is_empty() && log.has_apply_backlog();
-            let backlog = must_apply
-                .then(|| (applied_end.clone(), raft.metrics().borrow_watched().local_committed));
-            async move {
-                // Only committed entries are awaited: this request may commit the others.
-                if let Some((mut applied_end, Some(committed))) = backlog {
-                    let has_room = |end: &u64| *end > committed.index() || !log.has_apply_backlog();
-                    drop(applied_end.wait_for(has_room).await);
-                }
-                if let Ok(permit) = permits.acquire_many_owned(permits_of(&request)).await {
-                    held.lock().push_back(permit);
-                }
-                // Wait here and not in the Raft core, where votes and heartbeats would stall too.
-                // An error means that the disk has failed and the process is about to stop.
-                if !request.entries.is_empty()
-                    && let Err(error) = log.wait_for_capacity().await
-                {
-                    tracing::debug!(%error, "an append is taken in although nothing is written");
-                }
-                request
-            }
-        });
-        let requests = requests.map(wire::append_from_pb);
-        let requests = requests.take_while(|request| {
-            if let Err(malformed) = request {
-                tracing::warn!(%malformed, "append stream ended");
-            }
-            futures::future::ready(request.is_ok())
-        });
-        let requests = requests.filter_map(|request| futures::future::ready(request.ok()));
-        #[cfg(quipu_zoo)]
-        let requests = requests.map({
-            let log = self.log().clone();
-            move |request| super::planted::trusting_the_index(&log, request)
-        });
-        self.raft().stream_append(requests).map(move |response| {
-            drop(in_flight.lock().pop_front());
-            match response {
-                Ok(result) => Ok(wire::append_result_to_pb(result)),
-                Err(fatal) => Err(stopped(fatal)),
-            }
-        })
-    }
-
-    /// Serves a single append, such as a heartbeat.
+    /// openraft has no back-pressure, so a leader that outruns this replica would exhaust its
+    /// memory. The caller therefore awaits [`crate::GroupLog::wait_for_capacity`] first, and the
+    /// response is delayed while apply is far behind.
     pub async fn serve_append(
         &self,
         request: pb::AppendEntriesRequest,
     ) -> Result<pb::AppendEntriesResponse, ServeError> {
-        let requests = futures::stream::iter([request]);
-        let mut responses = std::pin::pin!(self.serve_appends(requests));
-        responses.next().await.unwrap_or(Err(ServeError::Malformed(MalformedError("append"))))
+        let request = wire::append_from_pb(request)?;
+        #[cfg(quipu_zoo)]
+        let request = super::planted::trusting_the_index(self.log(), request);
+        let (prev, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
+        let response = unconstrained(self.raft().append_entries(request)).await;
+        let result = match response.map_err(stopped)? {
+            AppendEntriesResponse::Success => Ok(last.or(prev)),
+            AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
+            AppendEntriesResponse::Conflict => {
+                Err(StreamAppendError::Conflict(prev.ok_or(MalformedError("append"))?))
+            }
+            AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+        };
+        // Only committed entries are awaited: the others may need this response to commit.
+        if last.is_some()
+            && self.log().has_apply_backlog()
+            && let Some(committed) = self.summary().committed_index
+        {
+            let has_room = |end: &u64| *end > committed || !self.log().has_apply_backlog();
+            drop(self.applied_end().wait_for(has_room).await);
+        }
+        Ok(wire::append_result_to_pb(result))
     }
 
     pub async fn serve_vote(
@@ -264,6 +214,7 @@ impl RaftGroup {
                 age
             },
             in_sync: Vec::new(),
+            stalled: Some(false),
         })
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! It keeps all entries that are not yet synced or applied, and the newest others up to
 //! [`limits::TAIL_BYTES_MAX`], so that readers and followers that keep up never read from disk.
+//! All tails of a node share [`limits::TAILS_BYTES_MAX`].
 
 use std::collections::VecDeque;
 
@@ -9,6 +10,7 @@ use openraft::EntryPayload;
 
 use super::types::{Entry, LogId, Vote, term_of};
 use node_runtime::limits;
+use node_runtime::metrics::{InFlight, Metrics};
 
 /// The term of the newest entries, which is known even if they are unreadable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,9 +35,15 @@ pub(super) struct Tail {
     /// The number of truncations, by which a repair detects a concurrent one.
     pub(super) truncations: u64,
     pub(super) newest_term: Option<NewestTerm>,
+    /// This tail's part of the bytes in all tails of the node.
+    share: InFlight,
 }
 
 impl Tail {
+    pub(super) fn new(metrics: &Metrics) -> Self {
+        Self { share: metrics.raft.cached_bytes.hold(0), ..Self::default() }
+    }
+
     pub(super) fn push(&mut self, entry: Entry) {
         let index = entry.log_id.index();
         let follows = self.entries.back().is_none_or(|last| last.log_id.index() + 1 == index);
@@ -60,8 +68,19 @@ impl Tail {
 
     /// Evicts synced and applied entries, oldest first, while the tail exceeds its limits.
     pub(super) fn evict(&mut self) {
+        // A tail may grow to half of what the others leave, so a new busy group finds room.
+        let left = limits::TAILS_BYTES_MAX.saturating_sub(self.share.others());
+        self.evict_to((left / 2).clamp(limits::TAIL_BYTES_MIN, limits::TAIL_BYTES_MAX));
+    }
+
+    pub(super) fn release(&mut self) {
+        self.evict_to(0);
+        self.entries.shrink_to_fit();
+    }
+
+    fn evict_to(&mut self, bytes_max: usize) {
         let end = self.flushed_end.min(self.applied_end);
-        while self.bytes > limits::TAIL_BYTES_MAX || self.entries.len() > limits::TAIL_ENTRIES_MAX {
+        while self.bytes > bytes_max || self.entries.len() > limits::TAIL_ENTRIES_MAX {
             let Some(first) = self.entries.front() else { break };
             if first.log_id.index() >= end {
                 break;
@@ -69,6 +88,7 @@ impl Tail {
             self.bytes -= payload_bytes(first);
             self.entries.pop_front();
         }
+        self.share.set(self.bytes);
     }
 
     pub(super) fn truncate(&mut self, start: u64) {

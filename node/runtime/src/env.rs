@@ -61,6 +61,11 @@ pub enum Disk {
 pub trait Clock: Send + Sync {
     /// Milliseconds since 1970.
     fn now_ms(&self) -> u64;
+
+    /// The processor time that a simulation charges each time a task of a Raft group runs.
+    fn simulated_poll(&self) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// Creates listeners and outgoing connections.

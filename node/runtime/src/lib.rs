@@ -4,6 +4,7 @@
 //! - [`limits`]: the fixed size limits, timeouts and intervals.
 //! - [`mod@env`]: time, randomness, sockets and disk, which a simulation replaces.
 //! - [`metrics`], [`http`]: the metrics, and the HTTP port for them and for health checks.
+//! - [`run_queue`]: the order in which the tasks of Raft groups run.
 //! - [`telemetry`]: logging and the panic hook. [`signals`]: Unix signals.
 //! - [`version`]: the build's version and feature levels.
 
@@ -12,6 +13,7 @@ pub mod env;
 pub mod http;
 pub mod limits;
 pub mod metrics;
+pub mod run_queue;
 pub mod signals;
 pub mod telemetry;
 pub mod version;

@@ -11,6 +11,7 @@ mod admin;
 mod events;
 mod gateway;
 mod keys;
+mod pacing;
 mod reads;
 mod records;
 mod transactions;
@@ -23,6 +24,7 @@ pub use self::admin::*;
 pub use self::events::*;
 pub use self::gateway::*;
 pub use self::keys::*;
+pub use self::pacing::*;
 pub use self::reads::*;
 pub use self::records::*;
 pub use self::transactions::*;
@@ -185,23 +187,21 @@ pub const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
 const _: () =
     assert!(node_core::limits::ENTRY_BYTES_MAX + REPLICATE_BYTES_MAX < PEER_MESSAGE_BYTES_MAX);
 const _: () = assert!(node_core::partition::CHECKPOINT_BYTES_MAX < PEER_MESSAGE_BYTES_MAX);
-/// HTTP/2 window of one stream between nodes: bounds what one group has in flight to one peer.
+/// HTTP/2 window of one stream between nodes.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 4 << 20;
 /// HTTP/2 window of one connection between nodes.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// Size of an HTTP/2 frame that clients and nodes may send. Each frame is a system call on both
 /// sides. With 1 KiB records, the default of 16 KiB costs the nodes a tenth more processor time.
 pub const FRAME_BYTES_MAX: u32 = 64 << 10;
-/// Raft heartbeats queued for one batched call; further ones wait in their groups.
+/// Raft heartbeats in one call from a node of an older release.
 pub const HEARTBEATS_QUEUED_MAX: usize = 1_024;
-/// Timeout of a batched call of Raft heartbeats.
-pub const HEARTBEATS_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// A peer that does not acknowledge an append for this long counts as hung, and the stream is
 /// closed.
 pub const PEER_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of one group's append stream that a follower has received but not acknowledged.
+/// Bytes of one group's entries that a follower was sent but has not acknowledged.
 pub const APPEND_STREAM_BYTES_MAX: usize = 8 << 20;
-/// Bytes of one group's entries in a follower's memory at which it applies before it receives more.
+/// Bytes of one group's entries in a follower's memory at which it applies before it acknowledges.
 pub const UNAPPLIED_BYTES_MAX: usize = APPEND_STREAM_BYTES_MAX + TAIL_BYTES_MAX;
 /// Timeout for sending and installing a snapshot, which is then sent again.
 pub const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -222,8 +222,6 @@ pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const COMMIT_NOTICE_HELD: Duration = Duration::from_millis(50);
 /// For this long after a follower requests a read index, it is notified of commits at once.
 pub const COMMIT_NOTICE_EAGER_FOR: Duration = Duration::from_secs(1);
-/// Pause before a failed replication stream is opened again.
-pub const REPLICATION_BACKOFF: Duration = Duration::from_millis(100);
 
 // Kafka clients.
 
@@ -267,7 +265,7 @@ pub const KAFKA_APPEND_WITHIN_MIN: Duration = Duration::from_secs(1);
 /// timeout, confirms its leadership before it accepts a write: openraft's lease ends at twice that
 /// timeout.
 pub const QUORUM_FRESH_MAX: Duration = Duration::from_millis(1_000);
-/// The retry interval of that confirmation.
+/// The first retry interval of that confirmation; it doubles up to [`QUORUM_RETRY_MAX`].
 pub const QUORUM_RETRY: Duration = Duration::from_millis(10);
 /// How often a node checks whether a leadership transfer has completed.
 pub const QUORUM_POLL: Duration = Duration::from_millis(5);
@@ -343,7 +341,7 @@ pub const UNREACHABLE_MAX: usize = 64;
 /// How often the failover monitor checks all local replicas.
 pub const FAILOVER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A group that is idle for this long is quiesced.
-pub const QUIESCE_AFTER_MS: u64 = 5_000;
+pub const QUIESCE_AFTER: Duration = Duration::from_secs(5);
 /// How long a replica without a known leader, as after opening, waits before it starts an election.
 pub const LEADERLESS_GRACE: Duration = Duration::from_millis(400);
 /// The additional wait of each further replica, which avoids split votes.

@@ -4,14 +4,19 @@
 //! panic hook, which aborts the process. If only the task died, the node could keep responding to
 //! its peers without making progress, which is worse than a crash.
 
+mod rate_limit;
+
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io::{self, IsTerminal, Write as _};
 use std::panic::{self, PanicHookInfo};
 use std::process;
 
+use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::TryInitError;
 
+use self::rate_limit::RateLimit;
 use crate::config::{LogConfig, LogFilterError, LogFormat, log_filter};
+use crate::limits;
 
 /// Why the log can't be set up.
 #[derive(Debug, thiserror::Error)]
@@ -22,6 +27,8 @@ pub enum TelemetryError {
     /// A subscriber is already installed.
     #[error(transparent)]
     Installed(#[from] TryInitError),
+    #[error("can't start a thread for the log: {0}")]
+    Thread(#[from] io::Error),
 }
 
 /// Sends all events of this process to standard error.
@@ -33,10 +40,21 @@ pub fn install(config: &LogConfig) -> Result<(), TelemetryError> {
         // The fallback prints, and printing to a closed standard error panics.
         .log_internal_errors(false)
         .with_writer(io::stderr);
+    let limit = RateLimit::default();
     match config.format {
-        LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).finish().try_init()?,
-        LogFormat::Json => lines.json().flatten_event(true).finish().try_init()?,
+        LogFormat::Text => {
+            lines.with_ansi(io::stderr().is_terminal()).finish().with(limit.clone()).try_init()?
+        }
+        LogFormat::Json => {
+            lines.json().flatten_event(true).finish().with(limit.clone()).try_init()?
+        }
     }
+    std::thread::Builder::new().name("quipu-log-limit".to_owned()).spawn(move || {
+        loop {
+            std::thread::park_timeout(limits::LOG_INTERVAL);
+            limit.next_interval();
+        }
+    })?;
     Ok(())
 }
 
@@ -103,6 +121,22 @@ mod tests {
         fn flush(&mut self) -> io::Result<()> {
             Ok(())
         }
+    }
+
+    #[test]
+    fn a_statement_that_repeats_is_counted_and_hides_no_other() {
+        let (log, limit) = (Log::default(), RateLimit::default());
+        let writer = log.clone();
+        let lines = tracing_subscriber::fmt().with_ansi(false).with_writer(move || writer.clone());
+        tracing::subscriber::with_default(lines.finish().with(limit.clone()), || {
+            for _ in 0..2 {
+                (0..10_020).for_each(|group| tracing::warn!(group, "no leader"));
+                tracing::error!("the disk is full");
+                limit.next_interval();
+            }
+        });
+        let count = |part| log.text().matches(part).count();
+        assert_eq!(["no leader", "the disk is full", "dropped=10000"].map(count), [40, 2, 2]);
     }
 
     #[test]

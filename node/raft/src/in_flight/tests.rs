@@ -13,10 +13,12 @@ use crate::harness::NoReplicas;
 use crate::peer::Peers;
 use crate::peer::followers::{Follower, InProcessNetwork};
 use crate::{
-    GroupContext, OpenLog, RaftGroup, RaftTiming, ReplicaNode, Role, open_group, open_log,
+    GroupContext, OpenLog, RaftGroup, RaftTiming, ReplicaNode, Role, SharedLimits, open_group,
+    open_log,
 };
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
+use node_runtime::run_queue::RunQueue;
 use node_storage::Engine;
 use node_storage::log_writer::{LogWriter, SyncDelay};
 use node_storage::memory::MemoryEngine;
@@ -52,6 +54,7 @@ const GROUP: GroupId = GroupId(2);
 async fn first_replica(followers: [Follower; 2]) -> RaftGroup {
     let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
     let context = GroupContext {
+        shared: SharedLimits::new(RunQueue::new(Duration::ZERO)),
         cluster_id: Uuid::from_u128(7),
         engine: engine.clone(),
         writer: LogWriter::on_task(engine.clone(), SyncDelay::fixed(Duration::from_millis(1))),
@@ -70,11 +73,7 @@ async fn first_replica(followers: [Follower; 2]) -> RaftGroup {
     open_group(&context, GROUP, ReplicaId(1), log, machine).await.expect("an empty disk")
 }
 
-/// Reads and writes rely on the age of the last quorum acknowledgement, as openraft measures it.
-#[tokio::test(start_paused = true)]
-async fn a_delayed_response_does_not_prove_current_leadership() {
-    let followers = [Follower::new(), Follower::new()];
-    let [second, third] = followers.clone();
+async fn leader_of(followers: [Follower; 2]) -> RaftGroup {
     let group = first_replica(followers).await;
     let members = [(1, "first:1"), (2, "second:1"), (3, "third:1")].map(|(id, address)| {
         (ReplicaId(id), ReplicaNode { uuid: Uuid::from_u128(id.into()), address: address.into() })
@@ -84,6 +83,35 @@ async fn a_delayed_response_does_not_prove_current_leadership() {
     let moment = Duration::from_millis(200);
     tokio::time::sleep(moment).await;
     assert_eq!((group.summary().role, group.summary().committed_in_term), (Role::Leader, true));
+    group
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_has_a_window_of_appends_in_flight_and_one_of_an_older_release_has_one() {
+    let followers = [Follower::new(), Follower::of_older_release()];
+    let group = leader_of(followers.clone()).await;
+    followers.iter().for_each(Follower::stop_responding);
+    let before = followers.each_ref().map(Follower::received);
+    let mut proposals = Vec::new();
+    for _ in 0..50 {
+        proposals.push(group.propose(Bytes::from_static(b"a command")).await.expect("it leads"));
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+    let in_flight = [0, 1].map(|at| usize::try_from(followers[at].received() - before[at]));
+    assert_eq!(in_flight, [Ok(limits::APPENDS_IN_FLIGHT_MAX), Ok(1)]);
+    // The second append has all the other entries.
+    followers[1].respond_once();
+    followers[1].respond_once();
+    proposals.pop().expect("fifty").outcome().await.expect("committed");
+}
+
+/// Reads and writes rely on the age of the last quorum acknowledgement, as openraft measures it.
+#[tokio::test(start_paused = true)]
+async fn a_delayed_response_does_not_prove_current_leadership() {
+    let followers = [Follower::new(), Follower::new()];
+    let [second, third] = followers.clone();
+    let group = leader_of(followers).await;
+    let moment = Duration::from_millis(200);
 
     second.stop_responding();
     third.stop_responding();

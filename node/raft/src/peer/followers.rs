@@ -18,11 +18,31 @@ use node_runtime::env::{Listener, Network, Socket};
 pub(crate) struct Follower {
     received: Arc<AtomicU64>,
     responses_allowed: watch::Sender<u64>,
+    is_older_release: bool,
 }
 
 impl Follower {
     pub(crate) fn new() -> Self {
-        Self { received: Arc::default(), responses_allowed: watch::Sender::new(u64::MAX) }
+        Self {
+            received: Arc::default(),
+            responses_allowed: watch::Sender::new(u64::MAX),
+            is_older_release: false,
+        }
+    }
+
+    pub(crate) fn of_older_release() -> Self {
+        Self { is_older_release: true, ..Self::new() }
+    }
+
+    async fn append(&self, request: pb::AppendEntriesRequest) -> pb::AppendEntriesResponse {
+        let sequence = self.received.fetch_add(1, Ordering::Relaxed);
+        drop(self.responses_allowed.subscribe().wait_for(|count| sequence < *count).await);
+        let last = request.entries.last().and_then(|entry| entry.id);
+        pb::AppendEntriesResponse {
+            status: pb::append_entries_response::Status::Matched.into(),
+            log_id: last.or(request.prev),
+            vote: None,
+        }
     }
 
     pub(crate) fn received(&self) -> u64 {
@@ -42,47 +62,63 @@ impl Follower {
 type RpcResult<T> = Result<Response<T>, Status>;
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
+fn granted(request: &pb::VoteRequest) -> pb::VoteResponse {
+    pb::VoteResponse { vote: request.vote, granted: true, last: None }
+}
+
 fn unsupported<T>() -> RpcResult<T> {
     Err(Status::unavailable("this follower only votes and appends"))
 }
 
 #[tonic::async_trait]
 impl pb::raft_server::Raft for Follower {
+    type ExchangeStream = Responses<pb::RaftResponse>;
     type AppendEntriesStream = Responses<pb::AppendEntriesResponse>;
     type ConfirmLeaderStream = Responses<pb::ConfirmLeaderResponse>;
 
+    async fn exchange(
+        &self,
+        request: Request<Streaming<pb::RaftRequest>>,
+    ) -> RpcResult<Self::ExchangeStream> {
+        use pb::{raft_request, raft_response};
+        if self.is_older_release {
+            return Err(Status::unimplemented(""));
+        }
+        let requests = request.into_inner().zip(stream::repeat(self.clone()));
+        let responses = requests.map(async |(request, follower)| {
+            let pb::RaftRequest { id, kind } = request?;
+            let kind = match kind.expect("a request") {
+                raft_request::Kind::Append(append) => {
+                    raft_response::Kind::Append(follower.append(append).await)
+                }
+                raft_request::Kind::Vote(vote) => raft_response::Kind::Vote(granted(&vote)),
+            };
+            Ok(pb::RaftResponse { id, kind: Some(kind) })
+        });
+        Ok(Response::new(responses.buffer_unordered(10_000).boxed()))
+    }
+
     async fn append_entries(
         &self,
-        request: Request<Streaming<pb::AppendEntriesRequest>>,
+        _: Request<Streaming<pb::AppendEntriesRequest>>,
     ) -> RpcResult<Self::AppendEntriesStream> {
-        let follower = self.clone();
-        let responses = request.into_inner().map(move |request| {
-            let mut responses_allowed = follower.responses_allowed.subscribe();
-            let sequence = follower.received.fetch_add(1, Ordering::Relaxed);
-            async move {
-                let request = request?;
-                drop(responses_allowed.wait_for(|count| sequence < *count).await);
-                let last = request.entries.last().and_then(|entry| entry.id);
-                Ok(pb::AppendEntriesResponse {
-                    status: pb::append_entries_response::Status::Matched.into(),
-                    log_id: last.or(request.prev),
-                    vote: None,
-                })
-            }
-        });
-        Ok(Response::new(responses.buffered(64).boxed()))
+        unsupported()
     }
 
     async fn vote(&self, request: Request<pb::VoteRequest>) -> RpcResult<pb::VoteResponse> {
-        let vote = request.into_inner().vote;
-        Ok(Response::new(pb::VoteResponse { vote, granted: true, last: None }))
+        Ok(Response::new(granted(request.get_ref())))
     }
 
     async fn heartbeats(
         &self,
-        _: Request<pb::HeartbeatsRequest>,
+        request: Request<pb::HeartbeatsRequest>,
     ) -> RpcResult<pb::HeartbeatsResponse> {
-        unsupported()
+        let mut results = Vec::new();
+        for append in request.into_inner().heartbeats {
+            let response = Some(self.append(append).await);
+            results.push(pb::heartbeats_response::Result { response, error: String::new() });
+        }
+        Ok(Response::new(pb::HeartbeatsResponse { results }))
     }
 
     async fn confirm_leader(

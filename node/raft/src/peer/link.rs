@@ -7,11 +7,8 @@ mod transactions;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::stream::BoxStream;
-use futures::{Stream, StreamExt};
 use node_core::ids::NodeUuid;
 use parking_lot::Mutex;
 use quipu_proto::peer::v1 as pb;
@@ -20,13 +17,14 @@ use quipu_proto::peer::v1::raft_client::RaftClient;
 use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
 use quipu_proto::v1::groups_client::GroupsClient;
-use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use super::confirmations::Confirmations;
 use super::connection::{Connection, LastFailure};
 use super::error::{OTHER_NODE, PeerError};
+use super::exchange::{Exchange, Reply};
 use super::groups::{GroupNames, GroupsPage};
+use super::pacing::Pacing;
 use node_runtime::env::Network;
 use node_runtime::limits;
 
@@ -38,25 +36,29 @@ pub struct PeerLink {
     /// The expected node; `None` accepts any node at the address.
     node: Option<NodeUuid>,
     network: Arc<dyn Network>,
-    lanes: [Lane; 3],
+    lanes: [Mutex<LaneState>; 5],
     last_failure: Arc<LastFailure>,
-    heartbeats: Mutex<Option<mpsc::Sender<Heartbeat>>>,
+    pacing: Arc<Pacing>,
     confirmations: Confirmations,
 }
 
-type Lane = Mutex<Option<Connection>>;
-
-/// Which of the three connections a call uses.
-#[derive(Debug, Clone, Copy)]
-enum LaneKind {
-    Appends,
-    Control,
-    Bulk,
+#[derive(Default)]
+struct LaneState {
+    connection: Option<Connection>,
+    exchange: Option<Exchange>,
 }
 
-struct Heartbeat {
-    request: pb::AppendEntriesRequest,
-    reply: oneshot::Sender<PeerResult<pb::AppendEntriesResponse>>,
+/// The connection that a call uses.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Lane {
+    NodeHeartbeats,
+    /// Votes, Raft heartbeats, read indexes and other small calls.
+    Control,
+    /// Entries of topics with a latency target, of the metadata and of the coordinators.
+    UrgentAppends,
+    Appends,
+    /// Snapshots, repairs and reports.
+    Bulk,
 }
 
 impl PeerLink {
@@ -65,15 +67,33 @@ impl PeerLink {
         address: String,
         node: Option<NodeUuid>,
     ) -> Arc<Self> {
+        Self::with_pacing(network, address, node, Arc::default())
+    }
+
+    /// A link to the same node at its new address.
+    pub(super) fn moved_to(&self, address: &str) -> Arc<Self> {
+        Self::with_pacing(self.network.clone(), address.to_owned(), self.node, self.pacing.clone())
+    }
+
+    fn with_pacing(
+        network: Arc<dyn Network>,
+        address: String,
+        node: Option<NodeUuid>,
+        pacing: Arc<Pacing>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             address,
             node,
             network,
             lanes: Default::default(),
             last_failure: Arc::default(),
-            heartbeats: Mutex::default(),
+            pacing,
             confirmations: Confirmations::default(),
         })
+    }
+
+    pub fn pacing(&self) -> &Arc<Pacing> {
+        &self.pacing
     }
 
     /// The node's address as "host:port".
@@ -91,13 +111,13 @@ impl PeerLink {
     /// dead, because a half-open connection would delay its return until it times out.
     pub fn reset(&self) {
         for lane in &self.lanes {
-            lane.lock().take();
+            *lane.lock() = LaneState::default();
         }
         self.confirmations.reset();
     }
 
     /// Returns the connection for a call, or fails fast if a connection attempt has just failed.
-    fn channel(&self, kind: LaneKind) -> PeerResult<Connection> {
+    fn channel(&self, kind: Lane) -> PeerResult<Connection> {
         match self.last_failure.within(limits::CONNECT_BACKOFF) {
             Some(error) => Err(PeerError::Unreachable {
                 address: self.address.clone(),
@@ -108,13 +128,8 @@ impl PeerLink {
     }
 
     /// Like `channel`, but never fails fast: node heartbeats must detect that the node is back.
-    fn channel_without_fail_fast(&self, kind: LaneKind) -> PeerResult<Connection> {
-        let lane = match kind {
-            LaneKind::Appends => &self.lanes[0],
-            LaneKind::Control => &self.lanes[1],
-            LaneKind::Bulk => &self.lanes[2],
-        };
-        let mut lane = lane.lock();
+    fn channel_without_fail_fast(&self, kind: Lane) -> PeerResult<Connection> {
+        let lane = &mut self.lanes[kind as usize].lock().connection;
         if let Some(channel) = lane.as_ref().filter(|channel| !channel.reached_wrong_node()) {
             return Ok(channel.clone());
         }
@@ -123,14 +138,14 @@ impl PeerLink {
         Ok(channel)
     }
 
-    fn raft(&self, kind: LaneKind) -> PeerResult<RaftClient<Connection>> {
+    fn raft(&self, kind: Lane) -> PeerResult<RaftClient<Connection>> {
         Ok(RaftClient::new(self.channel(kind)?)
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX)
             .max_encoding_message_size(limits::PEER_MESSAGE_BYTES_MAX))
     }
 
     fn peer(&self) -> PeerResult<PeerClient<Connection>> {
-        Ok(PeerClient::new(self.channel(LaneKind::Control)?))
+        Ok(PeerClient::new(self.channel(Lane::Control)?))
     }
 
     async fn within<T>(
@@ -145,131 +160,28 @@ impl PeerLink {
         }
     }
 
-    /// Opens a pipelined stream of appends. Responses arrive in order. The stream ends with an
-    /// error if a request gets no response within [`limits::PEER_APPEND_TIMEOUT`].
-    pub async fn append_entries(
-        self: &Arc<Self>,
-        requests: impl Stream<Item = pb::AppendEntriesRequest> + Send + 'static,
-    ) -> PeerResult<BoxStream<'static, PeerResult<pb::AppendEntriesResponse>>> {
-        let sent = Arc::new(AtomicU64::new(0));
-        let counter = sent.clone();
-        let requests = requests.inspect(move |_| {
-            counter.fetch_add(1, Ordering::Relaxed);
-        });
-        let mut client = self.raft(LaneKind::Appends)?;
-        let replies =
-            self.within(limits::PEER_APPEND_TIMEOUT, client.append_entries(requests)).await?;
-        let state = Some((replies, 0_u64));
-        let link = self.clone();
-        let replies = futures::stream::unfold(state, move |state| {
-            let link = link.clone();
-            let sent = sent.clone();
-            async move {
-                let (mut replies, received) = state?;
-                loop {
-                    return match timeout(limits::PEER_APPEND_TIMEOUT, replies.message()).await {
-                        Ok(Ok(Some(reply))) => Some((Ok(reply), Some((replies, received + 1)))),
-                        Ok(Ok(None)) => None,
-                        Ok(Err(status)) => {
-                            Some((Err(PeerError::of_status(&link.address, &status)), None))
-                        }
-                        Err(_) if sent.load(Ordering::Relaxed) > received => {
-                            let address = link.address.clone();
-                            let after = limits::PEER_APPEND_TIMEOUT;
-                            Some((Err(PeerError::TimedOut { address, after }), None))
-                        }
-                        Err(_) => continue,
-                    };
-                }
-            }
-        });
-        Ok(replies.boxed())
-    }
-
-    /// Sends a heartbeat, together with those of other groups that are due at the same time.
-    pub async fn heartbeat(
-        self: &Arc<Self>,
-        request: pb::AppendEntriesRequest,
-        deadline: Duration,
-    ) -> PeerResult<pb::AppendEntriesResponse> {
-        let (reply, replied) = oneshot::channel();
-        let queue = self.heartbeat_queue();
-        let sent = async {
-            drop(queue.send(Heartbeat { request, reply }).await);
-            replied.await
-        };
-        match timeout(deadline, sent).await {
-            Ok(Ok(reply)) => reply,
-            Ok(Err(_)) | Err(_) => {
-                Err(PeerError::TimedOut { address: self.address.clone(), after: deadline })
-            }
+    /// Queues an append or a vote. The node starts the requests of one lane in order.
+    pub(crate) fn send(&self, lane: Lane, request: pb::raft_request::Kind) -> PeerResult<Reply> {
+        if self.pacing.is_down() {
+            let reason = "it does not answer node heartbeats".to_owned();
+            return Err(PeerError::Unreachable { address: self.address.clone(), reason });
         }
-    }
-
-    fn heartbeat_queue(self: &Arc<Self>) -> mpsc::Sender<Heartbeat> {
-        let mut heartbeats = self.heartbeats.lock();
-        if let Some(queue) = heartbeats.as_ref()
-            && !queue.is_closed()
-        {
-            return queue.clone();
+        let state = &self.lanes[lane as usize];
+        if let Some(open) = state.lock().exchange.as_ref().filter(|open| !open.has_ended()) {
+            return Ok(open.send(request));
         }
-        let (sender, receiver) = mpsc::channel(limits::HEARTBEATS_QUEUED_MAX);
-        node_runtime::env::spawn(send_heartbeats(Arc::downgrade(self), receiver));
-        *heartbeats = Some(sender.clone());
-        sender
-    }
-
-    async fn heartbeats(&self, heartbeats: Vec<Heartbeat>) {
-        let (requests, replies): (Vec<_>, Vec<_>) =
-            heartbeats.into_iter().map(|heartbeat| (heartbeat.request, heartbeat.reply)).unzip();
-        let request = pb::HeartbeatsRequest { heartbeats: requests };
-        let result = match self.raft(LaneKind::Control) {
-            Ok(mut client) => {
-                self.within(limits::HEARTBEATS_TIMEOUT, client.heartbeats(request)).await
-            }
-            Err(error) => Err(error),
-        };
-        match result {
-            Ok(response) => {
-                for (reply, result) in replies.into_iter().zip(response.results) {
-                    drop(reply.send(self.heartbeat_result(result)));
-                }
-            }
-            Err(error) => {
-                for reply in replies {
-                    drop(reply.send(Err(error.clone())));
-                }
-            }
-        }
-    }
-
-    fn heartbeat_result(
-        &self,
-        result: pb::heartbeats_response::Result,
-    ) -> PeerResult<pb::AppendEntriesResponse> {
-        match result.response {
-            Some(response) => Ok(response),
-            None => Err(PeerError::Refused {
-                address: self.address.clone(),
-                reason: result.error,
-                code: tonic::Code::FailedPrecondition,
-            }),
-        }
+        let client = self.raft(lane)?;
+        let exchange = &mut state.lock().exchange;
+        exchange.take_if(|open| open.has_ended());
+        Ok(exchange
+            .get_or_insert_with(|| Exchange::open(client, self.pacing.clone()))
+            .send(request))
     }
 
     /// Whether the remote replica confirms the leader in time.
     pub async fn confirm_leader(&self, request: pb::ConfirmLeaderRequest) -> bool {
-        let client = || self.raft(LaneKind::Control).ok();
+        let client = || self.raft(Lane::Control).ok();
         self.confirmations.confirm(request, limits::CONFIRMATION_TIMEOUT, client).await
-    }
-
-    pub async fn vote(
-        &self,
-        request: pb::VoteRequest,
-        deadline: Duration,
-    ) -> PeerResult<pb::VoteResponse> {
-        let mut client = self.raft(LaneKind::Control)?;
-        self.within(deadline, client.vote(request)).await
     }
 
     pub async fn transfer_leader(
@@ -277,7 +189,7 @@ impl PeerLink {
         request: pb::TransferLeaderRequest,
         deadline: Duration,
     ) -> PeerResult<pb::TransferLeaderResponse> {
-        let mut client = self.raft(LaneKind::Control)?;
+        let mut client = self.raft(Lane::Control)?;
         self.within(deadline, client.transfer_leader(request)).await
     }
 
@@ -286,7 +198,7 @@ impl PeerLink {
         request: pb::InstallSnapshotRequest,
         deadline: Duration,
     ) -> PeerResult<pb::InstallSnapshotResponse> {
-        let mut client = self.raft(LaneKind::Bulk)?;
+        let mut client = self.raft(Lane::Bulk)?;
         self.within(deadline, client.install_snapshot(request)).await
     }
 
@@ -295,7 +207,7 @@ impl PeerLink {
         request: pb::ReadIndexRequest,
         deadline: Duration,
     ) -> PeerResult<pb::ReadIndexResponse> {
-        let mut client = self.raft(LaneKind::Control)?;
+        let mut client = self.raft(Lane::Control)?;
         self.within(deadline, client.read_index(request)).await
     }
 
@@ -304,7 +216,7 @@ impl PeerLink {
         request: pb::ReadEntryRequest,
         deadline: Duration,
     ) -> PeerResult<pb::ReadEntryResponse> {
-        let mut client = self.raft(LaneKind::Bulk)?;
+        let mut client = self.raft(Lane::Bulk)?;
         self.within(deadline, client.read_entry(request)).await
     }
 
@@ -336,7 +248,7 @@ impl PeerLink {
         request: pb::BeatRequest,
         deadline: Duration,
     ) -> PeerResult<pb::BeatResponse> {
-        let mut client = PeerClient::new(self.channel_without_fail_fast(LaneKind::Control)?);
+        let mut client = PeerClient::new(self.channel_without_fail_fast(Lane::NodeHeartbeats)?);
         self.within(deadline, client.beat(request)).await
     }
 
@@ -345,7 +257,7 @@ impl PeerLink {
         request: pb::SurveyRequest,
         deadline: Duration,
     ) -> PeerResult<pb::SurveyResponse> {
-        let client = PeerClient::new(self.channel(LaneKind::Bulk)?);
+        let client = PeerClient::new(self.channel(Lane::Bulk)?);
         let mut client = client.max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
         self.within(deadline, client.survey(request)).await
     }
@@ -356,7 +268,7 @@ impl PeerLink {
         page: GroupsPage,
         deadline: Duration,
     ) -> PeerResult<GroupNames> {
-        let mut client = GroupsClient::new(self.channel(LaneKind::Bulk)?)
+        let mut client = GroupsClient::new(self.channel(Lane::Bulk)?)
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
         self.within(deadline, client.list_groups(v1::ListGroupsRequest::from(page)))
             .await
@@ -365,7 +277,7 @@ impl PeerLink {
 
     /// Fetches the UUIDs of the cluster's members by label, through the node's public API.
     pub async fn node_uuids(&self, deadline: Duration) -> PeerResult<BTreeMap<u64, String>> {
-        let mut client = AdminClient::new(self.channel(LaneKind::Control)?);
+        let mut client = AdminClient::new(self.channel(Lane::Control)?);
         let request = v1::DescribeClusterRequest::default();
         let cluster = self.within(deadline, client.describe_cluster(request)).await?;
         Ok(cluster.nodes.into_iter().map(|node| (node.node_id, node.uuid)).collect())
@@ -376,7 +288,7 @@ impl PeerLink {
         request: pb::MeasurePositionsRequest,
         deadline: Duration,
     ) -> PeerResult<pb::MeasurePositionsResponse> {
-        let mut client = PeerClient::new(self.channel(LaneKind::Bulk)?);
+        let mut client = PeerClient::new(self.channel(Lane::Bulk)?);
         self.within(deadline, client.measure_positions(request)).await
     }
 
@@ -390,24 +302,10 @@ impl PeerLink {
     }
 }
 
-/// Sends the queued heartbeats in batches, with one call in flight at a time.
-async fn send_heartbeats(link: std::sync::Weak<PeerLink>, mut queue: mpsc::Receiver<Heartbeat>) {
-    while let Some(first) = queue.recv().await {
-        let mut heartbeats = vec![first];
-        while heartbeats.len() < limits::HEARTBEATS_QUEUED_MAX
-            && let Ok(next) = queue.try_recv()
-        {
-            heartbeats.push(next);
-        }
-        let Some(link) = link.upgrade() else { return };
-        link.heartbeats(heartbeats).await;
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io;
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures::FutureExt as _;
     use futures::future::{BoxFuture, join_all};

@@ -1,9 +1,8 @@
 //! The directory of other nodes, and the connections to them that all groups share.
 //!
-//! A node opens three connections to each other node, however many groups they share: appends,
-//! control (node and Raft heartbeats, votes, read index) and bulk (snapshots, repairs). So no vote
-//! waits behind a megabyte of entries. The heartbeats of many groups share one call, and their
-//! leadership confirmations share one stream.
+//! A node opens up to five connections to each other node (see `Lane`), however many groups they
+//! share, so no vote or heartbeat waits behind a megabyte of entries. On a connection the groups
+//! share one stream (`exchange`, `confirmations`).
 //!
 //! The server side is in `node/grpc/src/peer_server.rs`.
 
@@ -11,10 +10,12 @@ pub mod cluster_report;
 mod confirmations;
 mod connection;
 mod error;
+mod exchange;
 #[cfg(test)]
 pub(crate) mod followers;
 mod groups;
 mod link;
+mod pacing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,8 +25,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 pub use connection::NodeCheck;
 pub use error::{LABEL_HELD, NOT_LEADER, PURGED, PeerError, UNREADABLE};
+pub(crate) use exchange::{Reply, payload_bytes};
 pub use groups::{GroupNames, GroupsPage};
+pub(crate) use link::Lane;
 pub use link::PeerLink;
+pub use pacing::Pacing;
 
 use node_runtime::env::Network;
 
@@ -72,7 +76,7 @@ impl Peers {
         };
         node.recorded = Some(address.to_owned());
         if has_changed {
-            self.point(node, uuid, address);
+            Self::point(node, address);
         }
     }
 
@@ -81,7 +85,7 @@ impl Peers {
         let mut known = self.known();
         let node = known.entry(uuid).or_insert_with(|| self.new_at(uuid, address));
         node.announced = true;
-        self.point(node, uuid, address);
+        Self::point(node, address);
     }
 
     fn new_at(&self, uuid: NodeUuid, address: &str) -> KnownPeer {
@@ -89,9 +93,9 @@ impl Peers {
         KnownPeer { link, recorded: None, announced: false }
     }
 
-    fn point(&self, node: &mut KnownPeer, uuid: NodeUuid, address: &str) {
+    fn point(node: &mut KnownPeer, address: &str) {
         if node.link.address() != address {
-            node.link = self.new_at(uuid, address).link;
+            node.link = node.link.moved_to(address);
         }
     }
 

@@ -56,11 +56,12 @@ use crate::liveness::{Liveness, LivenessParts};
 use crate::partition::{EntryCache, Partition, PartitionContext};
 use crate::tables::TableRules;
 use node_raft::peer::Peers;
-use node_raft::{GroupContext, RaftGroupError, RaftTiming, ReplicaAddr};
+use node_raft::{GroupContext, RaftGroupError, RaftTiming, ReplicaAddr, SharedLimits};
 use node_runtime::config::NodeConfig;
 use node_runtime::env::{Clock, in_place};
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
+use node_runtime::run_queue::RunQueue;
 use node_runtime::version::Release;
 use node_schemas::SchemaRegistries;
 use node_storage::log_writer::LogWriter;
@@ -197,6 +198,7 @@ impl ClusterNode {
             metrics: node_ctx.metrics.clone(),
             timing: RaftTiming::from(&*node_ctx.config),
             entries_kept: node_ctx.config.table_logs.kept,
+            shared: SharedLimits::new(RunQueue::new(node_ctx.clock.simulated_poll())),
         };
         let liveness = linearizer.liveness;
         Registry::new(Opener { groups, partitions, liveness, publish_metadata, tables })
@@ -225,7 +227,9 @@ impl ClusterNode {
     }
 
     fn spawn_tasks(self: &Arc<Self>) {
-        self.spawn(self.liveness.clone().run_failover_monitor());
+        self.spawn(
+            self.liveness.clone().run_failover_monitor(RaftTiming::from(&*self.node_ctx.config)),
+        );
         self.spawn(self.clone().run_reconciler());
         self.spawn(self.clone().run_maintenance());
         self.spawn(self.clone().run_retention());
@@ -288,6 +292,10 @@ impl ClusterNode {
 
     pub fn liveness(&self) -> &Arc<Liveness> {
         &self.liveness
+    }
+
+    pub fn writer(&self) -> &LogWriter {
+        &self.node_ctx.writer
     }
 
     pub fn clock(&self) -> &Arc<dyn Clock> {

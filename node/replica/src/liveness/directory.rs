@@ -21,6 +21,7 @@ struct Claim {
     term: u64,
     commit: u64,
     quiesced: bool,
+    stalled: bool,
     in_sync: Vec<u64>,
     /// Samples of (commit index, time): at that time, nothing beyond the index was acknowledged.
     known: VecDeque<(u64, Instant)>,
@@ -33,6 +34,7 @@ pub(super) struct ClaimSummary {
     pub(super) term: u64,
     pub(super) commit: u64,
     pub(super) quiesced: bool,
+    pub(super) stalled: bool,
 }
 
 /// All claims, by group.
@@ -57,8 +59,8 @@ pub(super) struct LeaderUpdate<'a> {
 impl Directory {
     pub(super) fn claim(&self, group: GroupId) -> Option<ClaimSummary> {
         let claim = self.claims.get(&group)?;
-        let Claim { leader_addr, term, commit, quiesced, .. } = *claim;
-        Some(ClaimSummary { leader_addr, term, commit, quiesced })
+        let Claim { leader_addr, term, commit, quiesced, stalled, .. } = *claim;
+        Some(ClaimSummary { leader_addr, term, commit, quiesced, stalled })
     }
 
     /// The ids of the in-sync replicas, according to the leader. Empty means all replicas.
@@ -98,7 +100,9 @@ impl Directory {
 
     fn apply_lead(&mut self, update: &LeaderUpdate<'_>, lead: &pb::GroupLead, quiesced: bool) {
         let group = GroupId(lead.group);
-        self.abandoned.retain(|lost, term| *lost != group || *term > lead.term);
+        if self.abandoned(group).is_some_and(|term| term <= lead.term) {
+            self.abandoned.remove(&group);
+        }
         let known = self.claims.get_mut(&group);
         let claim = match known {
             Some(claim) if claim.term > lead.term => return,
@@ -108,6 +112,7 @@ impl Directory {
                 term: lead.term,
                 commit: 0,
                 quiesced,
+                stalled: false,
                 in_sync: Vec::new(),
                 known: VecDeque::new(),
             }),
@@ -116,14 +121,20 @@ impl Directory {
         claim.term = lead.term;
         claim.commit = lead.commit;
         claim.quiesced = quiesced;
+        // An older release does not say so, but its active leaders send heartbeats all the time.
+        let is_old = |ms: u32| Duration::from_millis(ms.into()) > limits::QUIESCE_AFTER;
+        claim.stalled = lead.stalled.unwrap_or_else(|| lead.quorum_age_ms.is_some_and(is_old));
         claim.in_sync.clone_from(&lead.in_sync);
+        if quiesced && claim.known.len() > 1 {
+            claim.known = claim.known.back().copied().into_iter().collect();
+        }
         if let Some(age_ms) = lead.quorum_age_ms
             && let Some(at) = update.sent_at.checked_sub(Duration::from_millis(age_ms.into()))
         {
-            claim.known.push_back((lead.commit, at));
-            if claim.known.len() > limits::LAG_SAMPLES_MAX {
+            if claim.known.len() == limits::LAG_SAMPLES_MAX {
                 claim.known.pop_front();
             }
+            claim.known.push_back((lead.commit, at));
         }
     }
 
@@ -158,7 +169,15 @@ mod tests {
     fn lead(term: u64, commit: u64) -> pb::GroupLead {
         let quorum_age_ms = Some(10);
         let in_sync = Vec::new();
-        pb::GroupLead { group: 7, term, replica: term, commit, quorum_age_ms, in_sync }
+        pb::GroupLead {
+            group: 7,
+            term,
+            replica: term,
+            commit,
+            quorum_age_ms,
+            in_sync,
+            stalled: None,
+        }
     }
 
     fn active(node: NodeUuid, sent_at: Instant, active: &[pb::GroupLead]) -> LeaderUpdate<'_> {

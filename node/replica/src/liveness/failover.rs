@@ -1,5 +1,4 @@
-//! The failover monitor: periodically checks every local replica, quiesces idle groups, and starts
-//! elections in groups without a live leader.
+//! Starts elections in groups without a working leader, a limited number at a time.
 //!
 //! A takeover is an election that overrides the dead leader's lease, so a majority of voters must
 //! first see the leader as dead: if the link between two of three nodes breaks, the third decides.
@@ -7,218 +6,117 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use node_core::ids::{GroupId, NodeUuid};
-use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
+use super::Liveness;
 use super::activity::{GroupActivity, Leaderless};
 use super::directory::ClaimSummary;
-use super::in_sync::InSync;
-use super::{Liveness, LocalLeaderships};
-use node_raft::{GroupStatus, RaftSummary, Role};
+use super::monitor::Round;
+use node_raft::{Campaign, GroupStatus, RaftSummary};
 use node_runtime::limits;
 
-/// Why a group has no live leader, as far as this node knows.
-#[derive(Debug, Clone, Copy)]
-enum LeaderLoss {
+/// Why a group has no working leader, as far as this node knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LeaderLoss {
     /// No other node claims to lead the group.
     NoClaim,
-    /// The node that claims to lead is unreachable.
-    Unreachable(ClaimSummary),
-    /// The node that led in `term` has restarted since.
-    Restarted { term: u64 },
+    /// The leader of `term` is on a node that has restarted, or that a majority sees as dead.
+    Gone { term: u64 },
+    /// The leader reports that no majority answers it.
+    Stalled,
+    /// The claim is older than this replica's `term`, or no majority agrees that its node is dead.
+    InDoubt { term: u64 },
 }
 
 impl Liveness {
-    /// Checks all local replicas periodically until the node stops.
-    pub(crate) async fn run_failover_monitor(self: Arc<Self>) {
-        let mut last_check = Instant::now();
-        loop {
-            let pause = limits::FAILOVER_CHECK_INTERVAL.min(self.time_to_next_timeout());
-            drop(tokio::time::timeout(pause, self.check_now.notified()).await);
-            // If this process itself was paused, every peer seems silent: skip one check so that
-            // heartbeats can arrive first.
-            if last_check.elapsed() < limits::FAILOVER_CHECK_INTERVAL * 4 {
-                self.check_timeouts();
+    pub(super) fn check_follower(
+        &self,
+        activity: &Arc<GroupActivity>,
+        summary: RaftSummary,
+        round: &mut Round,
+    ) {
+        let group = activity.raft().group();
+        let claim = self.directory.lock().claim(group);
+        let claim = claim.filter(|claim| claim.leader_addr.node != self.me);
+        let live = claim.filter(|claim| round.alive.contains(&claim.leader_addr.node));
+        if let Some(claim) = live.filter(|claim| !claim.stalled && claim.term >= summary.term) {
+            *activity.leaderless.lock() = Leaderless::default();
+            return activity.note_leader_quiesced(claim.quiesced);
+        }
+        let status = activity.raft().status();
+        let loss = self.leader_loss(group, claim, &status);
+        round.leaderless += 1;
+        if let Some(how) = self.due_campaign(activity, loss, &status, round) {
+            match how {
+                Campaign::TakeOver => tracing::debug!(%group, "taking over"),
+                Campaign::PreVote => tracing::debug!(%group, ?loss, "an election is due"),
             }
-            last_check = Instant::now();
-            self.check_groups().await;
+            let (activity, metrics) = (activity.clone(), self.metrics.clone());
+            let vote = (status.term, status.vote_committed);
+            node_runtime::env::spawn(async move {
+                let is_needed = || {
+                    let is_needed = activity.begin_election(vote);
+                    metrics.raft.elections.inc_by(is_needed.into());
+                    is_needed
+                };
+                activity.raft().campaign(how, is_needed).await;
+            });
         }
     }
 
-    async fn check_groups(&self) {
-        let activities: Vec<_> = self.activities.lock().values().cloned().collect();
-        let quiesced_version = self.quiesced_version.load(Ordering::Acquire);
-        let mut leads = LocalLeaderships {
-            made: Instant::now(),
-            active: Vec::new(),
-            quiesced_version,
-            quiesced: Vec::new(),
+    fn leader_loss(
+        &self,
+        group: GroupId,
+        claim: Option<ClaimSummary>,
+        status: &GroupStatus,
+    ) -> LeaderLoss {
+        let in_doubt = LeaderLoss::InDoubt { term: status.term };
+        let abandoned = self.directory.lock().abandoned(group);
+        let term = match (claim, abandoned) {
+            (Some(claim), _) if self.is_alive(claim.leader_addr.node) => {
+                return if claim.stalled { LeaderLoss::Stalled } else { in_doubt };
+            }
+            (Some(claim), _) if self.majority_agrees(status, claim.leader_addr.node) => claim.term,
+            (Some(_), _) => return in_doubt,
+            (None, Some(term)) => term,
+            (None, None) => return LeaderLoss::NoClaim,
         };
-        for activity in &activities {
-            let summary = activity.raft().summary();
-            if activity.note_leading(summary.role == Role::Leader) {
-                self.metrics.raft.leader_changes.inc();
-            }
-            match summary.role {
-                Role::Leader => self.check_leader(activity, summary, &mut leads),
-                Role::Follower | Role::Candidate => self.check_follower(activity, summary).await,
-                Role::Learner | Role::Stopped => activity.clear_quiesced(),
-            }
-        }
-        self.metrics.groups_hosted.set(activities.len());
-        self.metrics.groups_led.set(leads.active.len() + leads.quiesced.len());
-        self.metrics.groups_parked.set(leads.quiesced.len());
-        self.metrics.peer.alive.set(self.alive_peers());
-        self.claim_local_leaderships(&leads);
-        *self.leads.lock() = leads;
+        if self.another_leads_since(term, status) { in_doubt } else { LeaderLoss::Gone { term } }
     }
 
-    /// Adds this node's own leaderships to its directory.
-    fn claim_local_leaderships(&self, leads: &LocalLeaderships) {
-        let update = super::directory::LeaderUpdate {
-            node: self.me,
-            sent_at: leads.made,
-            active: &leads.active,
-            quiesced: Some(&leads.quiesced),
-        };
-        self.directory.lock().apply_update(&update);
-    }
-
-    fn check_leader(
+    /// The election that this replica should start now, if it is its turn. All but a takeover begin
+    /// with a pre-vote, which can't depose a leader that a majority still follows.
+    fn due_campaign(
         &self,
         activity: &GroupActivity,
-        summary: RaftSummary,
-        leads: &mut LocalLeaderships,
-    ) {
-        activity.set_leaderless(Leaderless::default());
-        let Some(mut lead) = activity.raft().lead() else { return };
-        if !activity.is_quiesced() {
-            activity.set_timers(true);
-            if activity.idle_ms() >= limits::QUIESCE_AFTER_MS && self.may_quiesce(activity, summary)
-            {
-                activity.quiesce();
+        loss: LeaderLoss,
+        status: &GroupStatus,
+        round: &Round,
+    ) -> Option<Campaign> {
+        let raft = activity.raft();
+        let others = status.voters.iter().filter(|voter| **voter != raft.replica());
+        let mut others = others.filter_map(|voter| status.members.get(voter)).peekable();
+        let is_alone = others.peek().is_some() && !others.any(|node| round.alive.contains(node));
+        if is_alone || status.voters.is_empty() {
+            return None;
+        }
+        let spread =
+            limits::ELECTION_SPREAD + limits::ELECTION_SPREAD_PER_GROUP * round.leaderless_before;
+        let (how, wait) = match (loss, self.rank(raft.group(), status)) {
+            (LeaderLoss::Gone { term }, Some(1)) if raft.outranks_a_successor_of(term) => {
+                (Campaign::TakeOver, Duration::ZERO)
             }
-        }
-        if activity.is_quiesced() {
-            // A quiesced leader sends no Raft heartbeats, so it has no recent quorum to report.
-            if !summary.sole_voter {
-                lead.quorum_age_ms = None;
+            (LeaderLoss::Gone { .. }, Some(rank)) => (Campaign::TakeOver, spread * rank),
+            (LeaderLoss::NoClaim | LeaderLoss::Stalled, Some(rank)) => {
+                (Campaign::PreVote, limits::LEADERLESS_GRACE + spread * rank)
             }
-            leads.quiesced.push(lead);
-        } else {
-            lead.in_sync = self.in_sync(activity, &lead);
-            leads.active.push(lead);
-        }
-    }
-
-    fn in_sync(&self, activity: &GroupActivity, lead: &pb::GroupLead) -> Vec<u64> {
-        let status = activity.raft().status();
-        let now = Instant::now();
-        let mut tracker = activity.in_sync.lock();
-        tracker.take_if(|tracker| tracker.term != status.term);
-        let tracker = tracker.get_or_insert_with(|| {
-            InSync::new(&status, self.directory.lock().in_sync(GroupId(lead.group)), now)
-        });
-        tracker.update(&status, lead, |node| !self.was_found_dead(node), now)
-    }
-
-    fn may_quiesce(&self, activity: &GroupActivity, summary: RaftSummary) -> bool {
-        if summary.committed_index != summary.last_index {
-            return false;
-        }
-        let status = activity.raft().status();
-        status.membership_committed
-            && !status.joint
-            && status.all_caught_up()
-            && status.members.values().all(|node| self.is_alive(*node))
-    }
-
-    async fn check_follower(&self, activity: &GroupActivity, summary: RaftSummary) {
-        activity.clear_quiesced();
-        let group = activity.raft().group();
-        let (claim, abandoned) = {
-            let directory = self.directory.lock();
-            (directory.claim(group), directory.abandoned(group))
+            // A replica whose removal is not committed may be the only one that can win.
+            (_, rank) => (Campaign::PreVote, round.timing.election + spread * rank.unwrap_or(2)),
         };
-        match claim {
-            Some(claim)
-                if claim.leader_addr.node != self.me && self.is_alive(claim.leader_addr.node) =>
-            {
-                activity.set_leaderless(Leaderless::default());
-                activity.set_timers(!may_stop_timers(claim, summary));
-            }
-            Some(claim) if claim.leader_addr.node != self.me => {
-                self.handle_leader_loss(activity, LeaderLoss::Unreachable(claim)).await;
-            }
-            Some(_) | None => {
-                let process = abandoned.map(|term| LeaderLoss::Restarted { term });
-                self.handle_leader_loss(activity, process.unwrap_or(LeaderLoss::NoClaim)).await;
-            }
-        }
-    }
-
-    /// Starts an election, when it is this replica's turn, in a group without a live leader.
-    async fn handle_leader_loss(&self, activity: &GroupActivity, loss: LeaderLoss) {
-        let now = Instant::now();
-        let mut leaderless = activity.leaderless();
-        let since = *leaderless.since.get_or_insert(now);
-        let status = activity.raft().status();
-        let lost = match loss {
-            LeaderLoss::Unreachable(ClaimSummary { term, .. }) | LeaderLoss::Restarted { term } => {
-                Some(term)
-            }
-            LeaderLoss::NoClaim => None,
-        };
-        if lost.is_some_and(|term| self.another_leads_since(term, &status)) {
-            activity.set_leaderless(Leaderless::default());
-            activity.set_timers(true);
-            return;
-        }
-        let group = activity.raft().group();
-        let Some(rank) = self.rank(group, &status) else {
-            activity.set_leaderless(leaderless);
-            return;
-        };
-        let spread = limits::ELECTION_SPREAD * rank;
-        let is_gone = match loss {
-            LeaderLoss::Unreachable(claim) => self.majority_agrees(&status, claim.leader_addr.node),
-            LeaderLoss::Restarted { .. } => true,
-            LeaderLoss::NoClaim => false,
-        };
-        match (lost, is_gone) {
-            (Some(term), true) => {
-                let called = leaderless.took_over_from == Some(term)
-                    && leaderless.again_at.is_some_and(|again| now < again);
-                let is_next = rank == 1 && activity.raft().outranks_a_successor_of(term);
-                if (now >= since + spread || is_next) && !called {
-                    leaderless.took_over_from = Some(term);
-                    leaderless.called(now);
-                    activity.set_timers(true);
-                    tracing::info!(%group, rank, "taking over");
-                    self.metrics.raft.elections.inc();
-                    // Spawn it, because it may wait for this replica's log to be flushed.
-                    let raft = activity.raft().clone();
-                    node_runtime::env::spawn(async move { raft.take_over().await });
-                }
-            }
-            // The leader is unreachable from here, but no majority agrees: wait.
-            (Some(_), false) => self.fall_back_to_timers(activity, now, since),
-            (None, _) => {
-                let due = now >= since + limits::LEADERLESS_GRACE + spread;
-                let called = leaderless.again_at.is_some_and(|again| now < again);
-                if due && !called {
-                    leaderless.called(now);
-                    activity.set_timers(true);
-                    self.metrics.raft.elections.inc();
-                    activity.raft().elect().await;
-                }
-            }
-        }
-        activity.set_leaderless(leaderless);
+        activity.leaderless.lock().queue_if_due(loss, wait, Instant::now()).then_some(how)
     }
 
     /// Whether a live node was elected after the dead leader's `term`. Its claim has not arrived
@@ -226,14 +124,6 @@ impl Liveness {
     fn another_leads_since(&self, term: u64, status: &GroupStatus) -> bool {
         let leader = status.leader.filter(|_| status.vote_committed && status.term > term);
         leader.is_some_and(|leader| leader.node != self.me && self.is_alive(leader.node))
-    }
-
-    /// After 2 s, falls back to Raft's own election timers. Pre-vote keeps that from deposing a
-    /// leader that a majority still follows.
-    fn fall_back_to_timers(&self, activity: &GroupActivity, now: Instant, since: Instant) {
-        if now >= since + Duration::from_secs(2) {
-            activity.set_timers(true);
-        }
     }
 
     /// This replica's position in the election order of the live voters; `None` if it is no voter.
@@ -270,12 +160,4 @@ impl Liveness {
         });
         agree.count() * 2 > status.voters.len()
     }
-}
-
-/// Whether a follower of a live leader needs no timers: the group is quiesced, and the follower has
-/// all committed entries.
-fn may_stop_timers(claim: ClaimSummary, summary: RaftSummary) -> bool {
-    claim.quiesced
-        && claim.term == summary.term
-        && summary.last_index.is_some_and(|last| last >= claim.commit)
 }

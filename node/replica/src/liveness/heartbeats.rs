@@ -174,6 +174,11 @@ impl Liveness {
         }
         self.note_disks();
         if restarted {
+            // It may run another release now.
+            if let Some(link) = self.peers.get(node).filter(|link| link.pacing().is_older_release())
+            {
+                link.reset();
+            }
             self.wake_groups_of(node);
         }
     }
@@ -215,6 +220,9 @@ impl Liveness {
             let died = dead && !peer.was_dead;
             let came_back = !dead && peer.was_dead;
             peer.was_dead = dead;
+            if let Some(link) = self.peers.get(node).filter(|_| died || came_back) {
+                link.pacing().set_down(dead);
+            }
             if died {
                 peer.dead_since = Some(Instant::now());
                 // The flag is stale now, and must not block appends of the remaining majority.

@@ -1,26 +1,28 @@
 //! Failure detection and failover: which nodes are alive, which replica leads each group, and when
-//! a group's Raft timers run.
+//! a group sends Raft heartbeats or starts an election.
 //!
 //! Each pair of nodes exchanges ten node heartbeats a second, which carry the leader and commit
-//! index of the groups that they lead. An idle group can therefore be quiesced: it runs no timers
-//! and sends nothing. A dead node is detected within one heartbeat (its connections are refused) or
+//! index of the groups that they lead. An idle group can therefore be quiesced: it sends
+//! nothing. A dead node is detected within one heartbeat (its connections are refused) or
 //! after 0.8 s (it hangs), and its groups elect new leaders at once.
 //!
 //! - `heartbeats`: sends and handles node heartbeats.
 //! - `directory`: the leader of each group, as claimed in heartbeats.
 //! - `in_sync`: the in-sync replicas of the groups that this node leads.
-//! - `activity`: one local replica's timers, and whether its group is quiesced.
-//! - `failover`: quiesces idle groups, and starts elections in those without a live leader.
+//! - `activity`: the state of one local replica, and whether its group is quiesced.
+//! - `monitor`: checks all replicas, sends Raft heartbeats and quiesces idle groups.
+//! - `failover`: starts elections in groups without a working leader.
 
 mod activity;
 mod directory;
 mod failover;
 mod heartbeats;
 mod in_sync;
+mod monitor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use node_core::cluster_report::Occupant;
@@ -57,7 +59,6 @@ pub struct Liveness {
     directory: Mutex<Directory>,
     activities: Mutex<BTreeMap<GroupId, Arc<GroupActivity>>>,
     leads: Mutex<LocalLeaderships>,
-    quiesced_version: Arc<AtomicU64>,
     disk_low: AtomicBool,
     any_disk_low: AtomicBool,
     /// Nodes that should lead a group only if no other node can.
@@ -99,7 +100,7 @@ struct WatchedPeer {
     was_misrouted: bool,
 }
 
-/// The groups that this node leads, as sent in heartbeat responses. Rebuilt by `failover`.
+/// The groups that this node leads, as sent in heartbeat responses. Rebuilt by `monitor`.
 struct LocalLeaderships {
     made: Instant,
     active: Vec<pb::GroupLead>,
@@ -144,7 +145,6 @@ impl Liveness {
             directory: Mutex::default(),
             activities: Mutex::default(),
             leads: Mutex::new(leads),
-            quiesced_version: Arc::new(AtomicU64::new(quiesced_version)),
             disk_low: AtomicBool::new(false),
             any_disk_low: AtomicBool::new(false),
             drained: Mutex::default(),
@@ -155,10 +155,10 @@ impl Liveness {
         })
     }
 
-    /// Starts managing the timers and failover of a local replica.
+    /// Starts managing the heartbeats and failover of a local replica.
     pub(crate) fn watch_group(&self, raft: Arc<RaftGroup>) -> Arc<GroupActivity> {
         let group = raft.group();
-        let activity = Arc::new(GroupActivity::new(raft, self.quiesced_version.clone()));
+        let activity = Arc::new(GroupActivity::new(raft));
         self.activities.lock().insert(group, activity.clone());
         activity
     }

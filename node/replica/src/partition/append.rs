@@ -89,7 +89,8 @@ struct QueuedAppend {
 
 /// The append queue of one partition.
 pub struct Appender {
-    queue: mpsc::Sender<QueuedAppend>,
+    /// Boxed, because the channel allocates 32 slots at a time.
+    queue: mpsc::Sender<Box<QueuedAppend>>,
 }
 
 /// A handle to the result of a queued append.
@@ -170,10 +171,11 @@ impl Partition {
             Ok(Err(_)) => return Err(AppendError::Stopped(Cause::new("the node is stopping"))),
             Err(_) => return Err(AppendError::Overloaded),
         };
+        let appender = self.appender.get_or_init(|| Appender::start(self));
         let (sender, reply) = oneshot::channel();
         let waiting =
             QueuedAppend { append, log_append_time, deadline, reply: sender, _permit: permit };
-        match tokio::time::timeout_at(deadline, self.appender.queue.send(waiting)).await {
+        match tokio::time::timeout_at(deadline, appender.queue.send(Box::new(waiting))).await {
             Ok(Ok(())) => Ok(Ticket { reply, deadline }),
             Ok(Err(_)) => Err(AppendError::Stopped(Cause::new("the replica is closing"))),
             Err(_) => Err(AppendError::Overloaded),
@@ -194,24 +196,19 @@ impl Partition {
 }
 
 impl Appender {
-    pub(super) fn start(
-        raft: Arc<RaftGroup>,
-        shared: Arc<PartitionShared>,
-        context: Arc<PartitionContext>,
-        activity: Arc<GroupActivity>,
-    ) -> Self {
+    fn start(partition: &Partition) -> Self {
         let (queue, waiting) = mpsc::channel(limits::APPENDS_WAITING_MAX);
         let worker = Worker {
-            raft,
-            shared,
-            context,
-            activity,
+            raft: partition.raft.clone(),
+            shared: partition.shared.clone(),
+            context: partition.context.clone(),
+            activity: partition.activity.clone(),
             clock: HybridClock::default(),
             #[cfg(quipu_zoo)]
             predicted_end: (0, 0),
         };
         // The worker ends when the partition, and with it the sender, is dropped.
-        node_runtime::env::spawn(worker.run(waiting));
+        drop(partition.raft.tasks().spawn(Box::pin(worker.run(waiting))));
         Self { queue }
     }
 }
@@ -228,7 +225,7 @@ struct Worker {
 }
 
 impl Worker {
-    async fn run(mut self, mut queue: mpsc::Receiver<QueuedAppend>) {
+    async fn run(mut self, mut queue: mpsc::Receiver<Box<QueuedAppend>>) {
         let mut in_flight: FuturesOrdered<BoxFuture<'static, ()>> = FuturesOrdered::new();
         let mut pending = EntryBuilder::default();
         let mut proposed_at = Instant::now();
@@ -243,7 +240,7 @@ impl Worker {
                 biased;
                 Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
                 waiting = queue.recv(), if !pending.is_full() => {
-                    let Some(waiting) = waiting else { break };
+                    let Some(waiting) = waiting.map(|boxed| *boxed) else { break };
                     if pending.is_empty() {
                         next_role_check = Instant::now() + limits::LEADERSHIP_CHECK_INTERVAL;
                     }
@@ -275,7 +272,8 @@ impl Worker {
                         while !pending.is_empty() {
                             reject(pending.take(), &failure);
                         }
-                        reject(std::iter::from_fn(|| queue.try_recv().ok()).collect(), &failure);
+                        let queued = std::iter::from_fn(|| Some(*queue.try_recv().ok()?));
+                        reject(queued.collect(), &failure);
                     }
                 }
             }

@@ -47,7 +47,7 @@ mod time_search;
 mod transactions;
 mod trim;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use node_core::ids::{GroupId, ReplicaId, TopicName};
 use node_core::time::EntryTime;
@@ -94,7 +94,8 @@ pub struct Partition {
     activity: Arc<GroupActivity>,
     shared: Arc<PartitionShared>,
     reader: BatchReader,
-    appender: Appender,
+    /// Started by the first append, so a follower has none.
+    appender: OnceLock<Appender>,
     /// Appends wait while `backfill` holds this.
     append_pause: RwLock<()>,
     config: watch::Sender<TopicConfig>,
@@ -123,8 +124,6 @@ impl Partition {
             index: shared.index.clone(),
             disk: WorkClass::Client,
         };
-        let appender =
-            Appender::start(raft.clone(), shared.clone(), context.clone(), activity.clone());
         let config = watch::Sender::new(config);
         let ages = retention::Ages::new();
         let misplaced = misplaced::MisplacedKeys::default();
@@ -135,7 +134,7 @@ impl Partition {
             activity,
             shared,
             reader,
-            appender,
+            appender: OnceLock::new(),
             append_pause: RwLock::default(),
             config,
             event_rules: watch::Sender::default(),

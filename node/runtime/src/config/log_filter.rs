@@ -71,9 +71,10 @@ pub enum LogFilterError {
 }
 
 /// Targets that are silenced: errors that openraft also returns to its caller (every message to a
-/// closed replica), and every failed heartbeat. The node logs what an operator needs of these
-/// itself.
-const LEFT_OUT: [&str; 2] = ["openraft::raft::", "openraft::core::heartbeat"];
+/// closed replica), and every failed heartbeat and append. The node logs what an operator needs of
+/// these itself.
+const LEFT_OUT: [&str; 3] =
+    ["openraft::raft::=off", "openraft::core::heartbeat=off", "openraft::replication=error"];
 
 /// Parses a filter in the syntax of `EnvFilter`, but rejects invalid parts instead of ignoring
 /// them.
@@ -93,7 +94,7 @@ pub fn log_filter(level: &str) -> Result<EnvFilter, LogFilterError> {
         return Ok(EnvFilter::builder().parse(level)?);
     }
     let most = if level.trim() == "error" { "error" } else { "warn" };
-    let left_out = LEFT_OUT.map(|target| format!("{target}=off")).join(",");
+    let left_out = LEFT_OUT.join(",");
     Ok(EnvFilter::builder().parse(format!("openraft={most},{left_out},{level}"))?)
 }
 

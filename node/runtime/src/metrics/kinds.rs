@@ -52,7 +52,7 @@ pub enum Level {
 }
 
 /// A guard that adds to a gauge until it is dropped.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct InFlight {
     of: GaugeMetric,
     amount: u64,
@@ -82,6 +82,18 @@ impl GaugeMetric {
 
     pub fn get(&self) -> u64 {
         self.0.get()
+    }
+}
+
+impl InFlight {
+    pub fn set(&mut self, amount: usize) {
+        let amount = u64::try_from(amount).unwrap_or(u64::MAX);
+        self.of.0.inc_by(amount.wrapping_sub(std::mem::replace(&mut self.amount, amount)));
+    }
+
+    /// What the gauge's other guards hold.
+    pub fn others(&self) -> usize {
+        usize::try_from(self.of.get().saturating_sub(self.amount)).unwrap_or(usize::MAX)
     }
 }
 

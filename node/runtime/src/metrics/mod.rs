@@ -90,6 +90,8 @@ pub struct RaftMetrics {
     pub moves_begun: CounterMetric,
     /// Entries proposed here and not yet applied.
     pub proposals_in_flight: GaugeMetric,
+    /// Entries in memory.
+    pub cached_bytes: GaugeMetric,
     /// Read index requests that this node sent to leaders, for linearizable reads on followers.
     pub read_index_asked: CounterMetric,
     /// Read index requests that this node served as the leader, its own included.
@@ -237,6 +239,11 @@ impl RaftMetrics {
             moves_begun: registrar.count("raft_moves_begun", "Moves of replicas begun"),
             proposals_in_flight: registrar
                 .gauge("raft_proposals_in_flight", "Entries proposed and not yet applied"),
+            cached_bytes: registrar.gauge_with_unit(
+                "raft_cached",
+                "Entries in memory",
+                Unit::Bytes,
+            ),
             read_index_asked: registrar
                 .count("read_index_asked", "Read indices asked of leaders, for reads on followers"),
             read_index_given: registrar.count("read_index_given", "Read indices given as leader"),

@@ -3,8 +3,8 @@
 use quipu_proto::peer::v1 as pb;
 
 use super::*;
+use crate::kit::grpc::raft_client;
 use crate::kit::network::{NetworkFaults, cluster_with_faults};
-use node_raft::peer::Peers;
 use node_replica::partition::Isolation;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -40,8 +40,7 @@ async fn a_new_group_elects_a_leader_if_its_first_candidate_dies_after_the_votes
                 last: Some(pb::LogId { term: 0, index: 0 }),
                 ..Default::default()
             };
-            let link = Peers::new(Env::real(PathBuf::new()).network).link_to(&node.address);
-            link.vote(request, Duration::from_secs(10)).await.expect("it answers");
+            raft_client(&node.address).await.vote(request).await.expect("it answers");
             candidacies += 1;
         }
     }

@@ -4,6 +4,7 @@ use futures::StreamExt;
 use quipu_proto::peer::v1 as pb;
 
 use super::*;
+use crate::kit::grpc::raft_client;
 use node_raft::RaftGroup;
 use node_raft::peer::{PeerLink, Peers};
 
@@ -37,7 +38,8 @@ impl FakeLeader {
             entries,
         };
         let requests = futures::stream::iter([request]);
-        let mut responses = self.link.append_entries(requests).await.expect("a stream");
+        let mut client = raft_client(self.link.address()).await;
+        let mut responses = client.append_entries(requests).await.expect("a stream").into_inner();
         let response = responses.next().await.expect("an answer").expect("it is taken");
         assert_eq!(response.status(), pb::append_entries_response::Status::Matched, "{response:?}");
     }

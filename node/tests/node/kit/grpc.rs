@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use node::config::NodeConfig;
 use quipu_batch::ProducerIdentity;
+use quipu_proto::peer::v1::raft_client::RaftClient;
 use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
 use quipu_proto::v1::groups_client::GroupsClient;
@@ -12,6 +13,11 @@ use tonic::transport::Channel;
 use tonic::{Response, Status};
 
 use super::{TOPIC, TestNode, batch_of, free_port, init_cluster, node_config, start_fresh, until};
+
+/// A client for the calls between replicas.
+pub(crate) async fn raft_client(address: &str) -> RaftClient<Channel> {
+    RaftClient::connect(format!("http://{address}")).await.expect("it listens")
+}
 
 /// Starts a node that belongs to no cluster yet.
 pub(crate) async fn fresh_node(label: u64) -> TestNode {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
 
-use super::{LaneKind, PeerLink, PeerResult};
+use super::{Lane, PeerLink, PeerResult};
 
 impl PeerLink {
     /// Asks the node to transfer the leadership of a group to the node with the label `to_node`.
@@ -16,7 +16,7 @@ impl PeerLink {
         deadline: Duration,
     ) -> PeerResult<()> {
         let request = v1::MoveLeaderRequest { group, to_node, ..v1::MoveLeaderRequest::default() };
-        let mut client = AdminClient::new(self.channel(LaneKind::Bulk)?);
+        let mut client = AdminClient::new(self.channel(Lane::Bulk)?);
         self.within(deadline, client.move_leader(request)).await.map(drop)
     }
 }

@@ -8,10 +8,11 @@ use node_core::ids::NodeUuid;
 use node_core::partition::Append;
 use node_raft::peer::Peers;
 use node_raft::{
-    EntrySource, GroupContext, OpenLog, RaftTiming, ReplicaNode, open_group, open_log,
+    EntrySource, GroupContext, OpenLog, RaftTiming, ReplicaNode, SharedLimits, open_group, open_log,
 };
 use node_runtime::config::NodeConfig;
 use node_runtime::env::{Listener, Network, Socket};
+use node_runtime::run_queue::RunQueue;
 use node_storage::entry::StoredEntry;
 use node_storage::log_writer::{LogWriter, SyncDelay};
 use node_storage::memory::MemoryEngine;
@@ -80,6 +81,7 @@ impl Fixture {
         let peers = Arc::new(Peers::new(host.clone()));
         let writer = LogWriter::on_task(engine.clone(), SyncDelay::fixed(engine.sync_delay()));
         let groups = GroupContext {
+            shared: SharedLimits::new(RunQueue::new(Duration::ZERO)),
             cluster_id,
             engine: engine.clone(),
             writer: writer.clone(),
