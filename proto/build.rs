@@ -33,6 +33,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "quipu/v1/queries.proto",
         "quipu/v1/groups.proto",
         "quipu/v1/transactions.proto",
+        "quipu/v1/latency.proto",
         "quipu/v1/admin.proto",
         "quipu/v1/access.proto",
         "quipu/peer/v1/peer.proto",
@@ -42,8 +43,12 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let path = std::path::PathBuf::from(std::env::var("OUT_DIR")?).join("descriptors.bin");
     std::fs::write(path, descriptors.encode_to_vec())?;
     let with_secrets = [".quipu.v1.NewUser", ".quipu.v1.CreateTokenResponse"];
+    let mut config = prost_build::Config::new();
+    for as_json in ["DescribeLatencyResponse", "NodeLatency", "TargetLatency", "FlowLatency"] {
+        config.type_attribute(as_json, "#[derive(serde::Serialize)]");
+    }
     // Sorted maps give a message the same bytes in every run of a simulation.
-    prost_build::Config::new()
+    config
         .bytes(["."])
         .btree_map(["."])
         .service_generator(Box::new(Services))

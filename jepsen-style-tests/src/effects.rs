@@ -25,13 +25,14 @@ const COUNTED: [Counted; 8] = [
 ];
 
 /// Effects that are read from the log: (message, name of the effect).
-pub(crate) const LOGGED: [(&str, &str); 5] = [
+pub(crate) const LOGGED: [(&str, &str); 6] = [
     ("a conflicting suffix is truncated", "conflicting suffixes truncated"),
     (
         "a read index was taken across a change of leader",
         "read indices taken across leader changes",
     ),
     ("the voters of a group were changed", "changes of voters that went through"),
+    ("a flow is held back for a latency target", "flows held back for a target"),
     ("taking over", "take-overs of a dead node's groups"),
     ("a vote is refused: the candidate's log is shorter", "elections with a shorter log refused"),
 ];

@@ -77,6 +77,9 @@ pub struct Plan {
     pub reads_after_writes: bool,
     /// A client repeatedly creates a topic, appends to it and deletes it.
     pub churns_topics: bool,
+    /// A client sets and changes latency targets.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sets_targets: bool,
     /// Sorted by time.
     pub faults: Vec<FaultPlan>,
     /// The nodes that stay down after the faults, until the others have proven that they serve.
@@ -90,6 +93,9 @@ pub struct NodePlan {
     pub label: u64,
     /// The latency of each disk sync.
     pub sync_ms: u64,
+    /// The processor time of each poll of a Raft group's task, in microseconds.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub poll_us: u32,
     /// The initial error of the wall clock.
     pub clock_offset_ms: i64,
     /// The drift of the wall clock, in parts per million.
@@ -232,6 +238,7 @@ impl Plan {
                 Workload::Mixed | Workload::Aggregates | Workload::Events
             ),
             churns_topics,
+            sets_targets: false,
             faults,
             stay_dead,
         };
@@ -252,6 +259,12 @@ impl Plan {
             Workload::Access => Self { guests: 3, readers: 1, consumers: 0, ..plan },
         };
         plan.with_versions(options)
+    }
+
+    /// Adds latency targets, and processor time so that there is work worth holding back.
+    pub fn with_targets(mut self) -> Self {
+        self.nodes.iter_mut().for_each(|node| node.poll_us = 50);
+        Self { sets_targets: true, ..self }
     }
 
     /// Whether the plan has retry storms.
@@ -358,7 +371,7 @@ impl NodePlan {
         let sync_ms = if slow { rng.u64(20..=60) } else { rng.u64(1..=8) };
         let clock_offset_ms = rng.i64(-500..=500);
         let clock_drift_ppm = rng.i64(-200..=200);
-        Self { label, sync_ms, clock_offset_ms, clock_drift_ppm }
+        Self { label, sync_ms, poll_us: 0, clock_offset_ms, clock_drift_ppm }
     }
 }
 

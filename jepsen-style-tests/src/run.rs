@@ -31,7 +31,7 @@ use crate::workload::events::EventWorkload;
 use crate::workload::transactions::TransactionWorkload;
 use crate::workload::{
     Phase, WaitGroup, Worker, aggregates, consume, groups, kafka, members, orders, produce, read,
-    read_after_write, storm, topics,
+    read_after_write, storm, targets, topics,
 };
 use crate::world::World;
 
@@ -250,6 +250,9 @@ impl Simulation {
         }
         if plan.has_transactions {
             all.extend(self.transactions.tasks(|name| workers.new_worker(self, plan, name)));
+        }
+        if plan.sets_targets {
+            all.push(targets::set_targets(workers.new_worker(self, plan, "targets")).boxed_local());
         }
         if plan.churns_topics {
             let worker = workers.new_worker(self, plan, "topics");

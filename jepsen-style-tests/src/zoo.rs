@@ -43,10 +43,14 @@ pub enum Exposure {
     Transactions(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
     Cuts,
+    /// The loss of a node under many partitions (`quipu-sim load failover`).
+    Load,
 }
 
 /// The name of `quipu-sim cuts` in [`CHECKS`].
 pub const CUTS: &str = "cuts";
+/// The name of `quipu-sim load`.
+pub const LOAD: &str = "load";
 
 /// Each checker, with the short names of the violations that it reports.
 pub const CHECKS: &[(&str, &[&str])] = &[
@@ -96,6 +100,7 @@ pub const CHECKS: &[(&str, &[&str])] = &[
         &["not-serving", "node-stopped", "error-logged", "panicked", "overran"],
     ),
     (CUTS, &[CUTS]),
+    (LOAD, &[LOAD]),
 ];
 
 /// The check that finds violations of this short name.
@@ -118,7 +123,7 @@ macro_rules! planted_bugs {
     };
 }
 
-use Exposure::{Access, Aggregates, Cuts, Events, Groups, Kafka, Seeds, Transactions};
+use Exposure::{Access, Aggregates, Cuts, Events, Groups, Kafka, Load, Seeds, Transactions};
 
 planted_bugs! {
     AckBeforeSync: "durable", ["acked_appends_survive", "raft_safety"],
@@ -161,6 +166,7 @@ planted_bugs! {
     WipedKeepsId: "recovers", ["serves_after_healing"], Seeds("lost-disk"), true;
     LaggardForsaken: "recovers", ["serves_after_healing"],
         Seeds("retention,crash,isolate-leader"), true;
+    TimerInEachGroup: "recovers", [LOAD], Load, false;
     ConflictCounted: "consensus", ["raft_safety"], Seeds("isolate-leader,power-cut"), true;
     RetryGetsNewest: "once", ["retries_are_written_once"], Seeds("none"), true;
     ConditionAtLeast: "conditional", ["conditions_hold"], Seeds("none"), true;

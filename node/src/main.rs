@@ -77,6 +77,9 @@ fn main() -> ExitCode {
     telemetry::abort_on_panic();
 
     raise_open_files_limit();
+    if loaded.config.memory_bytes == 0 {
+        loaded.config.memory_bytes = node_runtime::memory::allowed_bytes("/".as_ref()).unwrap_or(0);
+    }
 
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     runtime.on_thread_park(allocator::release_memory_if_due);

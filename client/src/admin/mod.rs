@@ -144,6 +144,17 @@ impl Admin {
         .await
     }
 
+    /// Returns what the topics' latency targets have reached on each node, and what is held back.
+    ///
+    /// # Errors
+    /// `NOT_SUPPORTED` from a node of release 0.3 or earlier.
+    pub async fn latency(&self) -> Result<v1::DescribeLatencyResponse, AdminError> {
+        self.call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
+            admin.describe_latency(v1::DescribeLatencyRequest {}).await
+        })
+        .await
+    }
+
     /// Returns the finalized feature level, and the levels that each node supports.
     ///
     /// # Errors

@@ -158,6 +158,8 @@ pub(crate) enum Command {
     /// Spread replicas and leaders evenly over the nodes
     #[command(subcommand)]
     Rebalance(RebalanceCommand),
+    /// Show what the latency targets reach, and what is held back for them
+    Latency,
     /// Add, list and remove users
     #[command(subcommand)]
     User(UserCommand),

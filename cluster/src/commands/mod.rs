@@ -11,6 +11,7 @@ mod consume;
 mod context;
 mod group;
 mod keys;
+mod latency;
 mod man;
 mod node;
 mod offsets;
@@ -63,6 +64,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Partition(command) => Box::pin(partition::run(&global, command)).await,
         Command::Node(command) => Box::pin(node::run(&global, command)).await,
         Command::Rebalance(command) => Box::pin(rebalance::run(&global, command)).await,
+        Command::Latency => Box::pin(latency::run(&global)).await,
         Command::User(command) => Box::pin(access::user(&global, command)).await,
         Command::Token(command) => Box::pin(access::token(&global, command)).await,
         Command::Acl(command) => Box::pin(access::acl(&global, command)).await,

@@ -17,6 +17,7 @@ pub mod read;
 pub mod read_after_write;
 mod send;
 pub mod storm;
+pub mod targets;
 pub mod topics;
 pub mod transactions;
 

@@ -17,7 +17,7 @@ pub(super) fn epoch() -> SystemTime {
 
 /// The wall clock of one host. Clones are the same clock.
 #[derive(Clone)]
-pub struct SimulatedClock(Arc<Mutex<Inner>>);
+pub struct SimulatedClock(Arc<Mutex<Inner>>, Duration);
 
 struct Inner {
     /// The clock's error at `since_ms`.
@@ -37,7 +37,12 @@ impl SimulatedClock {
         let begin_ms = millis(EPOCH);
         let inner =
             Inner { offset_ms, drift_ppm, since_ms: begin_ms, last_ms: begin_ms, frozen_at: None };
-        Self(Arc::new(Mutex::new(inner)))
+        Self(Arc::new(Mutex::new(inner)), Duration::ZERO)
+    }
+
+    /// See [`Clock::simulated_poll`].
+    pub(super) fn with_poll(self, poll: Duration) -> Self {
+        Self(self.0, poll)
     }
 
     /// Makes the clock jump.
@@ -73,6 +78,10 @@ impl Inner {
 }
 
 impl Clock for SimulatedClock {
+    fn simulated_poll(&self) -> Duration {
+        self.1
+    }
+
     fn now_ms(&self) -> u64 {
         let mut inner = self.inner();
         if let Some(now) = turmoil::since_epoch() {

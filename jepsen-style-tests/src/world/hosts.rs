@@ -85,7 +85,8 @@ impl NodeHost {
         recorder: &Recorder,
     ) -> Self {
         let name = format!("node-{}", plan.label);
-        let clock = SimulatedClock::new(plan.clock_offset_ms, plan.clock_drift_ppm);
+        let clock = SimulatedClock::new(plan.clock_offset_ms, plan.clock_drift_ppm)
+            .with_poll(Duration::from_micros(plan.poll_us.into()));
         let env = Env {
             network: Arc::new(SimulatedNetwork::new(trace.clone())),
             clock: Arc::new(clock.clone()),
@@ -392,7 +393,7 @@ fn address<A: std::str::FromStr<Err: std::fmt::Debug>>(label: u64) -> A {
     format!("node-{label}:{PORT}").parse().expect("an address")
 }
 
-fn config(label: u64, name: &str) -> NodeConfig {
+pub(super) fn config(label: u64, name: &str) -> NodeConfig {
     let listen = format!("0.0.0.0:{PORT}").parse().expect("an address");
     let advertise = format!("{name}:{PORT}").parse().expect("an address");
     let join = match label {

@@ -10,6 +10,7 @@ mod clock;
 mod disk;
 mod hosts;
 mod links;
+pub mod load;
 mod net;
 mod panics;
 mod process_clock;

@@ -12,7 +12,7 @@ use anyhow::Context as _;
 use comfy_table::{Table, presets};
 use tokio::time::Instant;
 
-use super::{CUTS, Exposure, PLANTED_BUGS, PlantedBug, check_of};
+use super::{CUTS, Exposure, LOAD, PLANTED_BUGS, PlantedBug, check_of};
 use crate::plan::{FaultChoice, Plan, PlanOptions, Workload};
 use crate::report::Report;
 use crate::sweep::Sweep;
@@ -109,7 +109,10 @@ impl BugSearch {
             }
             Exposure::Events(faults) => self.run_seeds(faults, Workload::Events, &mut verdict)?,
             Exposure::Access(faults) => self.run_seeds(faults, Workload::Access, &mut verdict)?,
-            Exposure::Cuts => cut(&mut verdict)?,
+            Exposure::Cuts => {
+                run_check(CUTS, &["--rocks-cuts", "0", "--workloads", "4"], &mut verdict)?
+            }
+            Exposure::Load => run_check(LOAD, &["failover"], &mut verdict)?,
         }
         verdict.took = started.elapsed();
         Ok(verdict)
@@ -188,18 +191,19 @@ impl Verdict {
     }
 }
 
-/// Runs `quipu-sim cuts` with the bug, in a separate process.
-fn cut(verdict: &mut Verdict) -> anyhow::Result<()> {
+/// Runs a command of `quipu-sim` with the bug, in a separate process.
+fn run_check(check: &'static str, arguments: &[&str], verdict: &mut Verdict) -> anyhow::Result<()> {
     let output = Command::new(std::env::current_exe()?)
-        .args(["cuts", "--rocks-cuts", "0", "--workloads", "4"])
+        .arg(check)
+        .args(arguments)
         .env("QUIPU_ZOO", verdict.planted_bug.bug.name())
         .stdin(Stdio::null())
         .output()
-        .context("can't start a process for the cuts")?;
+        .context("can't start a process for the check")?;
     verdict.runs = 1;
     let text = String::from_utf8_lossy(&output.stdout);
     if let Some(broken) = text.lines().find_map(|line| line.strip_prefix("BROKEN: ")) {
-        verdict.caught = Some((CUTS, 1, broken.to_owned()));
+        verdict.caught = Some((check, 1, broken.to_owned()));
     }
     Ok(())
 }
@@ -226,6 +230,7 @@ fn table(verdicts: &[Verdict]) -> String {
             Exposure::Aggregates(faults) => format!("{faults}; aggregates"),
             Exposure::Events(faults) => format!("{faults}; events"),
             Exposure::Access(faults) => format!("{faults}; users"),
+            Exposure::Load => "a crash under 1,000 partitions".to_owned(),
             Exposure::Cuts => "every write and sync of one node".to_owned(),
         };
         table.add_row([

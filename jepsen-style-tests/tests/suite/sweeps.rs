@@ -20,6 +20,22 @@ fn ten_seeds_lose_nothing_under_a_swarm_of_faults() {
 }
 
 #[test]
+fn nothing_is_lost_while_work_is_held_back_for_latency_targets() {
+    let text = clean_sweep(&["--seed", "71", "--runs", "4", "--latency-targets"]);
+    assert!(count_of(&text, "flows held back for a target") > 0, "{text}");
+}
+
+#[test]
+fn a_thousand_partitions_on_slow_processors_recover_from_the_loss_of_a_node() {
+    assert_exit(&quipu_sim(&["load", "failover"]), 0);
+}
+
+#[test]
+fn the_latency_controller_settles_on_disks_that_change_speed() {
+    assert_exit(&quipu_sim(&["load", "latency"]), 0);
+}
+
+#[test]
 fn kafka_clients_lose_nothing_either() {
     clean_sweep(&["--seed", "41", "--runs", "2", "--workload", "kafka"]);
 }

@@ -4,13 +4,14 @@
 //! changing a default never changes an existing topic.
 //!
 //! - `setting`: the settings that have an effect; `stored`: their encoding;
-//! - `event_formats`: the settings that say how events are written;
+//! - `event_formats`: the settings that say how events are written; `latency`: the latency target;
 //! - `edits`: client requests, which may use all of [Kafka's settings](crate::settings).
 
 mod cleanup;
 mod edits;
 mod event_formats;
 mod events;
+mod latency;
 mod setting;
 mod stored;
 
@@ -386,9 +387,20 @@ fn signed(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
+/// Whether this is a topic setting of ours, as opposed to one that only Kafka has.
+#[must_use]
+pub fn is_own_setting(name: &str) -> bool {
+    Setting::from_name(name).is_ok()
+        || event_format_setting(name).is_some()
+        || name == latency::LATENCY_P99
+}
+
 fn known_names() -> String {
     let paths = quipu_event::Attribute::ALL.iter().map(|attribute| attribute.setting());
-    let names = Setting::ALL.map(Setting::name).into_iter().chain([event_formats::IDS_SCOPE]);
+    let names = Setting::ALL
+        .map(Setting::name)
+        .into_iter()
+        .chain([event_formats::IDS_SCOPE, latency::LATENCY_P99]);
     Vec::from_iter(names.chain(paths)).join(", ")
 }
 

@@ -97,6 +97,8 @@ bugs! {
         "a node that lost its disk comes back under the replica ids that it had";
     LaggardForsaken: "laggard-forsaken",
         "a follower behind the log's start is never sent a snapshot";
+    TimerInEachGroup: "timer-in-each-group",
+        "every group runs its own Raft timers while a node is dead";
     ConflictCounted: "conflict-counted",
         "an append that a follower refused is counted as if it had the entries";
     RetryGetsNewest: "retry-gets-newest",

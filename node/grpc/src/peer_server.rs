@@ -10,6 +10,7 @@ use node_core::limits::GROUPS_MAX;
 use node_core::metadata::MetadataCommand;
 use quipu_proto::peer::v1 as pb;
 use quipu_proto::peer::v1::raft_request::Kind;
+use quipu_proto::v1::NodeLatency;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -99,6 +100,7 @@ impl pb::peer_server::Peer for PeerServer {
         let request = request.get_ref();
         let cluster_node = cluster_node(&self.0, &request.cluster_id)?;
         let mut response = cluster_node.liveness().answer(request);
+        response.replicas_max = cluster_node.replicas_max(cluster_node.me());
         if let Ok(from) = Uuid::from_slice(&request.from_node).map(NodeUuid) {
             response.removed = cluster_node.has_left(from);
             let replica = request.metadata_replica.map(ReplicaId);
@@ -110,6 +112,10 @@ impl pb::peer_server::Peer for PeerServer {
     async fn survey(&self, request: Request<pb::SurveyRequest>) -> Answer<pb::SurveyResponse> {
         let cluster_node = cluster_node(&self.0, &request.get_ref().cluster_id)?;
         Ok(Response::new(cluster_report::write(&cluster_node.own_report())))
+    }
+
+    async fn survey_latency(&self, request: Request<pb::SurveyRequest>) -> Answer<NodeLatency> {
+        Ok(Response::new(cluster_node(&self.0, &request.get_ref().cluster_id)?.own_latency()))
     }
 
     async fn propose_metadata(
@@ -180,6 +186,7 @@ impl RaftServer {
         // candidate then died before its first append, no other replica would know the membership
         // and be able to campaign.
         replica.initialize().await;
+        replica.activity().expect_election();
         replica.raft().serve_vote(request).await.map_err(|failure| serve_status(&failure))
     }
 
@@ -293,6 +300,7 @@ impl pb::raft_server::Raft for RaftServer {
     ) -> Answer<pb::TransferLeaderResponse> {
         let request = request.into_inner();
         let replica = self.replica(request.target.as_ref())?;
+        replica.activity().expect_election();
         let served = replica.raft().serve_transfer(request).await;
         served.map_err(|failure| serve_status(&failure))?;
         Ok(Response::new(pb::TransferLeaderResponse {}))

@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use node_core::ids::NodeLabel;
 use node_core::settings::{self as catalog, Definition, Edit, EditKind, Scope, Values};
-use node_core::topic_config::{Setting, event_format_setting};
+use node_core::topic_config::is_own_setting;
 use quipu_proto::v1::ErrorCode;
 
 use super::broker_settings;
@@ -167,7 +167,7 @@ pub(super) async fn list(
 pub(super) fn of_new_topic<'a>(
     given: impl Iterator<Item = (&'a str, Option<&'a str>)>,
 ) -> ApiResult<Vec<Edit>> {
-    known(catalog::TOPIC, is_own_of_topic, given.map(|(name, value)| set(name, value)).collect())
+    known(catalog::TOPIC, is_own_setting, given.map(|(name, value)| set(name, value)).collect())
 }
 
 /// Marks the items beyond the limit for one request as failed.
@@ -275,11 +275,6 @@ fn known(
     Err(ApiError::new(ErrorCode::InvalidConfig, format!("{name} {reason}")))
 }
 
-/// Whether this is one of the topic settings that Kafka does not have.
-fn is_own_of_topic(name: &str) -> bool {
-    Setting::from_name(name).is_ok() || event_format_setting(name).is_some()
-}
-
 async fn change(
     ctx: &RequestContext,
     request: ApiResult<(Owner, Vec<Edit>)>,
@@ -289,7 +284,7 @@ async fn change(
     if edits.iter().map(|edit| &edit.name).collect::<BTreeSet<_>>().len() < edits.len() {
         return Err(ApiError::invalid("a setting is named twice"));
     }
-    let is_own = |name: &str| matches!(owner, Owner::Topic(_)) && is_own_of_topic(name);
+    let is_own = |name: &str| matches!(owner, Owner::Topic(_)) && is_own_setting(name);
     let changed = match known(&definitions(&owner), is_own, edits) {
         Ok(edits) if validate_only => service::check(ctx, &owner, &edits).await,
         Ok(edits) => service::alter(ctx, &owner, &edits).await,

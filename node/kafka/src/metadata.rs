@@ -90,7 +90,10 @@ pub(super) async fn answer(
         if !topics.iter().any(is_electing) || Instant::now() >= deadline {
             break (brokers, topics);
         }
-        tokio::time::sleep(limits::KAFKA_LEADERS_POLL).await;
+        let partitions = topics.iter().map(|topic| topic.partitions.len()).sum();
+        let pause = limits::for_groups(limits::URGENT_SCAN_PAUSE_PER_GROUP, partitions);
+        tokio::time::sleep_until(deadline.min(Instant::now() + limits::KAFKA_LEADERS_POLL + pause))
+            .await;
     };
     let is_requested = request.include_cluster_authorized_operations;
     response

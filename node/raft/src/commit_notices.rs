@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::types::Types;
 use node_runtime::limits;
+use node_runtime::metrics::GaugeMetric;
 
 type Request = AppendEntriesRequest<Types>;
 
@@ -25,17 +26,22 @@ type Request = AppendEntriesRequest<Types>;
 pub(super) struct CommitNotices {
     /// No notice is delayed before this time.
     hurry_until: Arc<watch::Sender<Instant>>,
+    /// The groups that this node leads and has not quiesced.
+    active_leaders: GaugeMetric,
 }
 
 impl CommitNotices {
-    pub(super) fn new() -> Self {
-        Self { hurry_until: Arc::new(watch::Sender::new(Instant::now())) }
+    pub(super) fn new(active_leaders: GaugeMetric) -> Self {
+        Self { hurry_until: Arc::new(watch::Sender::new(Instant::now())), active_leaders }
     }
 
     /// Never delays a notice. For groups whose followers all act on committed entries.
     pub(super) fn at_once() -> Self {
         let never = Instant::now() + Duration::from_secs(86_400 * 365 * 30);
-        Self { hurry_until: Arc::new(watch::Sender::new(never)) }
+        Self {
+            hurry_until: Arc::new(watch::Sender::new(never)),
+            active_leaders: GaugeMetric::default(),
+        }
     }
 
     /// Releases delayed notices and suspends the delay briefly, because a reader is waiting.
@@ -58,10 +64,10 @@ impl CommitNotices {
         let requests = requests.boxed().fuse();
         let hurry = self.hurry_until.subscribe();
         futures::stream::unfold(
-            (requests, hurry, superseded, false),
-            async |(mut requests, mut hurry, superseded, is_open)| {
+            (requests, hurry, self.active_leaders.clone(), superseded, false),
+            async |(mut requests, mut hurry, leaders, superseded, is_open)| {
                 let mut next = requests.next().await?;
-                let held_until = Instant::now() + limits::COMMIT_NOTICE_HELD;
+                let held_until = Instant::now() + held_for(&leaders);
                 while is_open
                     && next.entries.is_empty()
                     && *hurry.borrow_and_update() <= Instant::now()
@@ -80,10 +86,17 @@ impl CommitNotices {
                         () = sleep_until(held_until) => break,
                     }
                 }
-                Some((next, (requests, hurry, superseded, true)))
+                Some((next, (requests, hurry, leaders, superseded, true)))
             },
         )
     }
+}
+
+/// With many active groups each has fewer entries, so a notice waits longer for one.
+fn held_for(active_leaders: &GaugeMetric) -> Duration {
+    let leaders = usize::try_from(active_leaders.get()).unwrap_or(usize::MAX);
+    limits::for_groups(limits::HEARTBEAT_SPACING, leaders)
+        .clamp(limits::COMMIT_NOTICE_HELD, limits::COMMIT_NOTICE_HELD_MAX)
 }
 
 #[cfg(test)]
@@ -120,7 +133,7 @@ mod tests {
 
     /// Opens a stream that reports the send time and commit index of each request.
     async fn held() -> Held {
-        let notices = CommitNotices::new();
+        let notices = CommitNotices::new(GaugeMetric::default());
         let superseded = Arc::new(AtomicU64::new(0));
         let (input, requests) = mpsc::unbounded_channel();
         let (sender, mut output) = mpsc::unbounded_channel();

@@ -1,11 +1,12 @@
 //! Waits for changes of a replica's Raft state, above all the loss of leadership. Thousands of
 //! requests may be waiting on a node, and none has to poll whether it is still on the leader.
 
+use node_core::ids::{NodeUuid, ReplicaId};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver as _;
 use tokio::time::{Instant, timeout_at};
 
-use super::group::RaftGroup;
+use super::group::{RaftGroup, ReplicaAddr};
 
 impl RaftGroup {
     /// Waits until `holds` is true, checking it whenever the Raft metrics change. Returns `false`
@@ -18,6 +19,15 @@ impl RaftGroup {
             }
         }
         true
+    }
+
+    /// The elected leader that this replica knows, and its term. Cheaper than [`Self::status`].
+    pub fn leader(&self) -> Option<(ReplicaAddr, u64)> {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let replica = metrics.current_leader.filter(|_| metrics.vote.committed)?;
+        let node = NodeUuid(metrics.membership_config.membership().get_node(&replica)?.uuid);
+        Some((ReplicaAddr { replica: ReplicaId(replica), node }, metrics.current_term))
     }
 
     /// Resolves when this replica is not the leader or has stopped. By then [`RaftGroup::summary`]

@@ -311,7 +311,7 @@ impl GroupLog {
     }
 
     /// The indexes of the entries in memory. The range ends where the log ends.
-    pub(super) fn cached_range(&self) -> Range<u64> {
+    pub fn cached_range(&self) -> Range<u64> {
         let tail = self.lock();
         let end = tail.last.map_or(0, |last| last.index() + 1);
         tail.entries.front().map_or(end, |first| first.log_id.index())..end

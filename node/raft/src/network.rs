@@ -32,6 +32,7 @@ use super::transfer::Transfers;
 use super::types::{ReplicaNode, Snapshot, Types, Vote};
 use super::wire::{self, MalformedError};
 use crate::peer::{Lane, PeerError, PeerLink, Peers};
+use node_runtime::admission::Flow;
 use node_runtime::metrics::Metrics;
 use node_runtime::run_queue::TaskGroup;
 
@@ -51,8 +52,8 @@ pub(super) struct Network {
     pub(super) transfers: Arc<Transfers>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) tasks: Arc<TaskGroup>,
-    /// The other groups are few and small, and all nodes depend on them, so they are never paced.
-    pub(super) is_partition: bool,
+    /// Only partitions are paced. The other groups are few and small, and all nodes depend on them.
+    pub(super) recovery: Option<Arc<Flow>>,
 }
 
 /// openraft's client for one remote replica.
@@ -241,7 +242,8 @@ impl RaftNetworkV2<Types> for Route {
         let sending = async {
             self.progress.back_off(self.link().pacing()).await.map_err(io::Error::other)?;
             let (link, replica) = (self.link(), ReplicaId(self.target.replica));
-            let sent = self.network.transfers.send(&link, replica, request).await;
+            let Network { transfers, recovery, .. } = &*self.network;
+            let sent = transfers.send(&link, replica, request, recovery.as_ref()).await;
             sent.inspect_err(|_| self.progress.failed())
         };
         let response = tokio::select! {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use node_core::ids::{GroupId, ReplicaId};
+use node_core::zoo::{self, Bug};
 use openraft::SnapshotPolicy;
 use tokio::sync::Semaphore;
 use uuid::Uuid;
@@ -18,6 +19,7 @@ use super::network::Network;
 use super::state_machine::StateMachine;
 use super::transfer::Transfers;
 use crate::peer::Peers;
+use node_runtime::admission::{Admission, Work};
 use node_runtime::config::NodeConfig;
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
@@ -57,7 +59,8 @@ pub struct GroupContext {
 
 /// The limits that apply to all groups of a node together.
 pub struct SharedLimits {
-    run_queue: Arc<RunQueue>,
+    pub run_queue: Arc<RunQueue>,
+    pub admission: Arc<Admission>,
     pub(super) elections: Semaphore,
     pub(super) quorum_checks: Semaphore,
 }
@@ -66,6 +69,7 @@ impl SharedLimits {
     pub fn new(run_queue: Arc<RunQueue>) -> Arc<Self> {
         Arc::new(Self {
             run_queue,
+            admission: Admission::new(),
             elections: Semaphore::new(limits::ELECTIONS_AT_ONCE),
             quorum_checks: Semaphore::new(limits::QUORUM_CHECKS_AT_ONCE),
         })
@@ -123,13 +127,13 @@ pub fn open_group(
         // Every node acts on the metadata, so its commits must reach followers without delay.
         let notices = match group {
             GroupId::METADATA => CommitNotices::at_once(),
-            _ => CommitNotices::new(),
+            _ => CommitNotices::new(context.metrics.groups_active.clone()),
         };
         let tasks = context.shared.run_queue.group();
         tasks.set_urgent(!is_partition);
         let network = Network {
             tasks,
-            is_partition,
+            recovery: is_partition.then(|| context.shared.admission.flow(Work::Recovery, "")),
             notices: notices.clone(),
             transfers,
             cluster_id: context.cluster_id,
@@ -166,7 +170,11 @@ fn config(timing: RaftTiming, entries_kept: u64) -> Result<Arc<openraft::Config>
     let config = openraft::Config {
         cluster_name: "quipu".to_owned(),
         // Without ticks this is only the timeout of a heartbeat. It must be below the next value.
-        heartbeat_interval: election - 1,
+        heartbeat_interval: if zoo::is(Bug::TimerInEachGroup) {
+            ms(timing.heartbeat)
+        } else {
+            election - 1
+        },
         election_timeout_min: election,
         election_timeout_max: election * 2,
         max_payload_entries: limits::REPLICATE_ENTRIES_MAX,

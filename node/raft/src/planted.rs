@@ -16,6 +16,13 @@ use super::types::{LogId, Types, log_id, term_of};
 use super::wire;
 
 impl RaftGroup {
+    /// [`Bug::TimerInEachGroup`].
+    pub fn planted_timers(&self, is_node_dead: bool) {
+        if zoo::is(Bug::TimerInEachGroup) {
+            self.raft().runtime_config().tick(is_node_dead);
+        }
+    }
+
     /// The wrong read index of [`Bug::ReadWithoutQuorum`], [`Bug::LongLease`] and
     /// [`Bug::ReadBeforeOwnTerm`].
     pub(super) async fn planted_read_index(&self) -> Option<Result<RaftPosition, RaftGroupError>> {

@@ -154,8 +154,8 @@ impl AsyncRuntime for Runtime {
 
 #[cfg(test)]
 mod tests {
-    #[tokio::test(flavor = "multi_thread")]
-    async fn the_channels_behave_as_openraft_requires() {
-        openraft_rt::testing::Suite::<super::Runtime>::test_all().await;
+    #[test]
+    fn the_channels_behave_as_openraft_requires() {
+        openraft_rt::testing::Suite::<super::Runtime>::test_all();
     }
 }

@@ -189,6 +189,7 @@ impl AppendRequest {
         // against the limit on append bytes in flight. So a request has at most one batch waiting
         // for the decoding threads, and at most one whose key hashes are not counted.
         let mut budget = timeout_at(deadline, self.budget.lock()).await.map_err(busy)?;
+        let validating = Instant::now();
         let checked =
             timeout_at(deadline, budget.validate(batch, header.as_ref(), rules).boxed()).await;
         if !was_indexed
@@ -201,6 +202,7 @@ impl AppendRequest {
             }
         }
         let Validated { batch, keys, ids } = checked.map_err(busy)??;
+        let validating = validating.elapsed();
         let on_disk = has_disk_tables && (keys.is_some() || ids.is_some());
         let mut conditional = None;
         if let Some(keys) = keys.as_ref().filter(|keys| on_disk && keys.has_conditions()) {
@@ -218,6 +220,7 @@ impl AppendRequest {
             keys,
             ids,
             deadline,
+            validating,
             any_sequence,
             validated,
             on_disk,

@@ -5,6 +5,7 @@
 
 mod creation;
 mod growth;
+mod memory;
 pub mod settings;
 
 use std::sync::Arc;

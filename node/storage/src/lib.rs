@@ -133,6 +133,12 @@ pub trait Engine: Send + Sync {
         Ok(())
     }
 
+    /// Limits the rewriting of files to a `share` of the time, unless garbage piles up. Returns how
+    /// long it has run since the last call.
+    fn pace_rewriting(&self, _share: Option<f64>) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
     /// Bytes that this store occupies on disk, including deleted data that is not reclaimed yet.
     fn bytes_used(&self) -> Result<u64, StorageError>;
 

@@ -17,10 +17,12 @@ use crate::kit::{free_port, quipud_command, until_or_timeout};
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 /// Settings whose effect other tests check.
-const TESTED_ELSEWHERE: [&str; 12] = [
+const TESTED_ELSEWHERE: [&str; 13] = [
     // client/scenes
     "api-listen",
     "api-origins",
+    // cluster_tests::latency
+    "memory-bytes",
     // cluster_tests::key_versions
     "key-read-cache-bytes",
     // node/schemas/src/tests.rs

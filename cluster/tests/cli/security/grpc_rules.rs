@@ -38,7 +38,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("DeleteGroup", "1=g", "delete group:g"),
     ("Health InspectNode DescribeFeatures DescribeNodes", "", "describe cluster"),
     ("PlanRebalance DescribeReplica DescribeAccess", "", "describe cluster"),
-    ("ListTransactions ListMoves DescribeTraffic", "", "describe cluster"),
+    ("ListTransactions ListMoves DescribeTraffic DescribeLatency", "", "describe cluster"),
     ("MoveReplicas", "1=t", "cluster-action cluster"),
     ("Explain", "1{ 1=bob 2=all 3=cluster }", "describe cluster"),
     ("InitCluster FinalizeLevel PlaceReplicas MoveLeader", "", "cluster-action cluster"),

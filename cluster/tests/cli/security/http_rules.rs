@@ -30,7 +30,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("leave", "", "read group:g"),
     ("describe_group", "", "describe group:g"),
     ("delete_group", "", "delete group:g"),
-    ("health list_nodes traffic describe_access", "", "describe cluster"),
+    ("health list_nodes traffic latency describe_access", "", "describe cluster"),
 ];
 
 #[tokio::test]

@@ -9,6 +9,7 @@ use clap::{Args, Parser, Subcommand};
 use jepsen_style_tests::plan::{FaultChoice, Plan, PlanOptions, Workload};
 use jepsen_style_tests::report::read_plan;
 use jepsen_style_tests::sweep::{ONE_RUN, Sweep};
+use jepsen_style_tests::world::load::Scenario;
 
 /// Runs a Quipu cluster under faults, in simulated time, and checks that it keeps its promises.
 ///
@@ -40,6 +41,13 @@ pub(super) enum Task {
     CheckCheckers(CheckersArgs),
     /// Cut the power of one node's storage at every write and every sync
     Cuts(CutsArgs),
+    /// Overload three nodes whose processors and disks take time
+    Load {
+        scenario: Scenario,
+        /// Decides the delays of messages and the order of tasks
+        #[arg(long, default_value_t = 1)]
+        seed: u64,
+    },
     /// Real processes on this machine: `--for 2m` runs one check after the other for so long, any
     /// other arguments go to quipu-live
     #[command(disable_help_flag = true)]
@@ -79,6 +87,9 @@ pub(super) struct SeedArgs {
     /// Stores keep RocksDB's write-ahead log, as they do until feature level 3 is finalized.
     #[arg(long)]
     pub(super) without_segments: bool,
+    /// Topics get latency targets, and the nodes' processors take time
+    #[arg(long)]
+    pub(super) latency_targets: bool,
     /// Runs at a time; by default one for each processor
     #[arg(long)]
     pub(super) jobs: Option<NonZeroUsize>,
@@ -205,8 +216,11 @@ impl SeedArgs {
             mixed_versions: self.mixed_versions,
             without_segments: self.without_segments,
         };
+        let plans = (self.seed..=self.last_seed()?).map(|seed| Plan::draw(&options(seed)));
         Ok(Sweep {
-            plans: (self.seed..=self.last_seed()?).map(|seed| Plan::draw(&options(seed))).collect(),
+            plans: plans
+                .map(|it| if self.latency_targets { it.with_targets() } else { it })
+                .collect(),
             folder: self.out.clone(),
             jobs: jobs(self.jobs).get(),
             trace_text: self.trace,
@@ -226,7 +240,7 @@ impl SeedArgs {
         let until = &self.until;
         format!(
             "cargo sim run --seed {seed} --until {until}{nodes}{faults}{workload}{versions}{store}"
-        )
+        ) + if self.latency_targets { " --latency-targets" } else { "" }
     }
 }
 

@@ -23,6 +23,7 @@ use jepsen_style_tests::run::{RunOptions, run};
 use jepsen_style_tests::shrink::shrink;
 use jepsen_style_tests::summary::Summary;
 use jepsen_style_tests::sweep::Sweep;
+use jepsen_style_tests::world::load::Scenario;
 use jepsen_style_tests::zoo::{self, BugSearch, PLANTED_BUGS, PlantedBug};
 use tokio::time::Instant;
 
@@ -50,6 +51,7 @@ fn main() -> ExitCode {
         Task::Zoo(task) => zoo(&task),
         Task::CheckCheckers(args) => check_checkers(&args),
         Task::Cuts(args) => cut(&args),
+        Task::Load { scenario, seed } => Ok(load(scenario, seed)),
         Task::Live { arguments } => live(&arguments),
         Task::OneRun(one) => one_run(&one),
     };
@@ -61,6 +63,14 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
+}
+
+fn load(scenario: Scenario, seed: u64) -> bool {
+    let name = format!("{scenario:?}").to_lowercase();
+    let ran = scenario.run(seed).inspect_err(|broken| {
+        println!("BROKEN: {broken}\nREPRODUCE WITH: cargo sim load {name} --seed {seed}");
+    });
+    ran.is_ok()
 }
 
 fn run_seeds(args: &SeedArgs) -> anyhow::Result<bool> {

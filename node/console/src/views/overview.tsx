@@ -3,6 +3,7 @@
 import { useGet } from "../api";
 import { bytes, count } from "../format";
 import { type Columns, Loaded, Table } from "../table";
+import { LatencyTargets } from "./latency";
 import { TrafficPlots } from "./traffic";
 
 interface Health {
@@ -47,6 +48,7 @@ export function Overview() {
         </Loaded>
       </section>
       <TrafficPlots />
+      <LatencyTargets />
       <section>
         <h2>Nodes</h2>
         <Loaded of={cluster}>

@@ -8,10 +8,12 @@
 //! - `groups`: Raft groups that are unavailable, under-replicated, or led by too few nodes;
 //! - `rescue`: how to save the remaining data of unrecoverable groups;
 //! - `keys`: topics with keys in the wrong partition;
+//! - `latency`: latency targets that the hardware can't meet;
 //! - `tables`: replicated tables that are nearly full.
 
 mod groups;
 mod keys;
+mod latency;
 mod nodes;
 mod rescue;
 mod tables;
@@ -85,6 +87,8 @@ pub enum HealthIssueKind {
     TableEvicts,
     /// A topic has keys in other partitions than those where clients look for them.
     MisplacedKeys,
+    /// A topic misses its latency target even without other work.
+    TargetUnreachable,
 }
 
 /// One thing that is wrong, or could be better.
@@ -113,6 +117,7 @@ pub fn findings(metadata: &MetadataState, cluster_report: &ClusterReport) -> Vec
     checker.check_disks(&mut found);
     checker.check_tables(&mut found);
     checker.check_keys(&mut found);
+    checker.check_latency(&mut found);
     checker.check_clocks(&mut found);
     found.extend(checker.time_ahead());
     found.extend(mixed_versions(metadata));
@@ -161,6 +166,7 @@ impl HealthIssueKind {
             HealthIssueKind::TableFull => "table_full",
             HealthIssueKind::TableEvicts => "table_evicts",
             HealthIssueKind::MisplacedKeys => "misplaced_keys",
+            HealthIssueKind::TargetUnreachable => "target_unreachable",
         }
     }
 }

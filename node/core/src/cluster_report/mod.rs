@@ -63,6 +63,8 @@ pub struct NodeReport {
     pub tables: Vec<TableUsage>,
     /// Partitions with keys that belong to another one, in topics without a partitioner.
     pub misplaced_keys: BTreeSet<GroupId>,
+    /// Topics whose latency target the node can't meet, with the p99 that it can.
+    pub unreachable_targets_us: BTreeMap<String, u64>,
 }
 
 /// A node's report about one of its replicas.

@@ -91,11 +91,14 @@ pub(super) const OFFSETS_RETENTION: Definition =
         .effect("How long a group without members keeps its offsets; -1: for ever.");
 pub(super) const SCHEMA_REGISTRY: Definition = stored("schema.registry.url", "", Url)
     .effect("The schema registry by which nodes read Avro and Protobuf values.");
+pub(super) const LATENCY_MODE: Definition =
+    stored("latency.mode", "enforce", Word(&["enforce", "observe"]))
+        .effect("Whether nodes hold bulk work back, or only report what they would do.");
 const _: () = assert!(TOPIC_PARTITIONS_MAX == 4_096);
 
 /// The settings that exist only cluster-wide.
 pub(super) const CLUSTER: &[Definition] =
-    &[AUTO_CREATE_TOPICS, PARTITIONS, OFFSETS_RETENTION, SCHEMA_REGISTRY];
+    &[AUTO_CREATE_TOPICS, PARTITIONS, OFFSETS_RETENTION, SCHEMA_REGISTRY, LATENCY_MODE];
 
 /// The broker settings that Kafka's tools change at run time. Listeners, certificates and
 /// connection limits are omitted on purpose: an operator must not believe that they were changed.

@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 pub use self::catalog::TOPIC;
 use self::catalog::{
-    AUTO_CREATE_TOPICS, CLUSTER, GROUP, GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT, NODE,
-    OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY,
+    AUTO_CREATE_TOPICS, CLUSTER, GROUP, GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT,
+    LATENCY_MODE, NODE, OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY,
 };
 pub use self::definition::{Definition, Edit, EditKind, Source, Values};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -167,6 +167,12 @@ impl Settings {
     #[must_use]
     pub fn offsets_retention_ms(&self) -> Option<u64> {
         self.number(&Scope::Cluster, &OFFSETS_RETENTION).map(|minutes| u64::from(minutes) * 60_000)
+    }
+
+    /// Whether admission control only reports what it would hold back.
+    #[must_use]
+    pub fn observes_latency(&self) -> bool {
+        self.get(&Scope::Cluster, LATENCY_MODE.name) == Some("observe")
     }
 
     /// The URL of the cluster's schema registry.

@@ -1,5 +1,6 @@
 //! A topic's settings as clients edit and read them: ours, and all of Kafka's.
 
+use super::latency::LATENCY_P99;
 use super::{ConfigChange, ConfigError, Partitioner, Setting, TopicConfig, event_format_setting};
 use crate::features::FeatureLevel;
 use crate::settings::{Definition, Edit, EditKind, Settings, Source};
@@ -63,6 +64,8 @@ impl TopicConfig {
                 self.edit_kafka(definition, edit, cluster)?;
             } else if let Some(name) = event_format_setting(&edit.name) {
                 self.edit_event_format(name, edit)?;
+            } else if edit.name == LATENCY_P99 {
+                self.edit_latency(edit)?;
             } else {
                 self.edit_own(Setting::from_name(&edit.name)?, edit, cluster)?;
             }

@@ -102,6 +102,14 @@ impl Admin for AdminService {
         }))
     }
 
+    async fn describe_latency(
+        &self,
+        request: Request<v1::DescribeLatencyRequest>,
+    ) -> Result<Response<v1::DescribeLatencyResponse>, Status> {
+        let ctx = authorize_describe(&request)?;
+        answer(ctx.unless_stopped(async { Ok(ctx.cluster_node()?.cluster_latency().await) }).await)
+    }
+
     async fn describe_features(
         &self,
         request: Request<v1::DescribeFeaturesRequest>,

@@ -1,6 +1,7 @@
 //! The cluster's health, its nodes and their traffic.
 
 use futures::FutureExt as _;
+use quipu_proto::v1::DescribeLatencyResponse;
 use serde::Serialize;
 use tokio::time::timeout;
 use utoipa::ToSchema;
@@ -136,4 +137,11 @@ pub(super) async fn traffic(session: Caller) -> Reply<Json<Traffic>> {
         }
     }
     Ok(Json(Traffic { nodes, missing }))
+}
+
+/// Read what the latency targets have reached, and what is held back for them. The answer has the
+/// fields of gRPC's `DescribeLatencyResponse`.
+#[utoipa::path(get, path = "/v1/latency", tag = "cluster", responses((status = 200, body = Object)))]
+pub(super) async fn latency(session: Caller) -> Reply<Json<DescribeLatencyResponse>> {
+    Ok(Json(session.client.admin().latency().boxed().await?))
 }

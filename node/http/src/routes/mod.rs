@@ -44,5 +44,6 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(cluster::health))
         .routes(routes!(cluster::list_nodes))
         .routes(routes!(cluster::traffic))
+        .routes(routes!(cluster::latency))
         .routes(routes!(access::describe_access))
 }

@@ -27,6 +27,7 @@ pub fn write(report: &NodeReport) -> pb::SurveyResponse {
         unreachable: report.unreachable.iter().map(|node| Bytes::from(*node)).collect(),
         replicas: replicas.collect(),
         tables: report.tables.iter().map(write_table).collect(),
+        unreachable_targets_us: report.unreachable_targets_us.clone(),
         misplaced_keys: report.misplaced_keys.iter().map(|group| group.0).collect(),
     }
 }
@@ -80,6 +81,7 @@ pub fn read(response: pb::SurveyResponse) -> Option<NodeReport> {
         unreachable: unreachable?,
         replicas,
         tables: response.tables.iter().filter_map(read_table).collect(),
+        unreachable_targets_us: response.unreachable_targets_us,
         misplaced_keys: response.misplaced_keys.into_iter().map(GroupId).collect(),
     })
 }
@@ -127,6 +129,7 @@ mod tests {
             disk_free_bytes: Some(1),
             disk_reserve_bytes: 2,
             sync_p99_us: None,
+            unreachable_targets_us: [("orders".to_owned(), 7_000)].into(),
             clock_skew_ms: None,
             unreachable: [node].into(),
             replicas: [(GroupId(1_000), replica)].into(),

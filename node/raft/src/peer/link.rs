@@ -262,6 +262,10 @@ impl PeerLink {
         self.within(deadline, client.survey(request)).await
     }
 
+    pub async fn latency(&self, request: pb::SurveyRequest) -> PeerResult<v1::NodeLatency> {
+        self.within(limits::REPORT_TIMEOUT, self.peer()?.survey_latency(request)).await
+    }
+
     /// Lists consumer groups through the node's public API.
     pub async fn list_groups(
         &self,

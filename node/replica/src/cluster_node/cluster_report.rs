@@ -70,7 +70,10 @@ impl ClusterNode {
             }
             replicas.insert(replica.local_replica().group, report);
         }
+        let targets = self.own_latency().targets.into_iter();
+        let unreachable = targets.filter_map(|it| Some((it.topic, it.unreachable_p99_us?)));
         NodeReport {
+            unreachable_targets_us: unreachable.collect(),
             disk_free_bytes: self.node_ctx.engine.space_left().ok().flatten(),
             disk_reserve_bytes: self.disk_reserve_bytes(),
             sync_p99_us: self.recent_syncs.lock().p99_us(),

@@ -22,6 +22,7 @@ impl ClusterNode {
             self.watch_disk().await;
             writer = self.count_writes(&writer);
             self.recent_syncs.lock().note(writer);
+            self.update_latency_metrics();
             tokio::time::sleep(limits::MAINTENANCE_INTERVAL).await;
         }
     }
@@ -36,8 +37,10 @@ impl ClusterNode {
         }
         loop {
             for replica in self.registry.all() {
+                tokio::task::consume_budget().await;
                 if let Some(partition) = replica.partition() {
                     self.refresh_config(partition);
+                    partition.trim_index_cache();
                     partition.retain().await;
                 }
             }

@@ -16,6 +16,7 @@
 mod cluster_report;
 mod coordinators;
 mod deletion;
+mod latency;
 mod local_replica;
 mod maintenance;
 mod metadata;
@@ -60,7 +61,7 @@ use node_raft::{GroupContext, RaftGroupError, RaftTiming, ReplicaAddr, SharedLim
 use node_runtime::config::NodeConfig;
 use node_runtime::env::{Clock, in_place};
 use node_runtime::limits;
-use node_runtime::metrics::Metrics;
+use node_runtime::metrics::{GaugeMetric, Metrics};
 use node_runtime::run_queue::RunQueue;
 use node_runtime::version::Release;
 use node_schemas::SchemaRegistries;
@@ -89,6 +90,8 @@ pub struct ClusterNode {
     liveness: Arc<Liveness>,
     linearizer: Linearizer,
     registry: Registry,
+    shared: Arc<SharedLimits>,
+    partitions_being_added: GaugeMetric,
     schema_registries: SchemaRegistries,
     metadata: watch::Receiver<Arc<MetadataState>>,
     /// Set to a finalized feature level that this build does not support.
@@ -147,8 +150,15 @@ impl ClusterNode {
             ..TableRules::default()
         };
         let unsupported_level = tables.unsupported_level.subscribe();
-        let registry =
-            Self::build_registry(&node_ctx, cluster_id, linearizer.clone(), publish, tables);
+        let shared = SharedLimits::new(RunQueue::new(node_ctx.clock.simulated_poll()));
+        let registry = Self::build_registry(
+            &node_ctx,
+            cluster_id,
+            linearizer.clone(),
+            publish,
+            tables,
+            &shared,
+        );
         let access = node_ctx.config.schema_registry.clone();
         let cluster_node = Arc::new(Self {
             schema_registries: SchemaRegistries::new(node_ctx.peers.network(), access),
@@ -157,6 +167,8 @@ impl ClusterNode {
             liveness,
             linearizer,
             registry,
+            shared,
+            partitions_being_added: GaugeMetric::default(),
             metadata,
             unsupported_level,
             producer_ids: AsyncMutex::new(0..0),
@@ -179,6 +191,7 @@ impl ClusterNode {
         linearizer: Linearizer,
         publish_metadata: watch::Sender<Arc<MetadataState>>,
         tables: TableRules,
+        shared: &Arc<SharedLimits>,
     ) -> Registry {
         let permits = usize::try_from(node_ctx.config.append_in_flight_bytes_max);
         let permits = permits.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
@@ -186,6 +199,7 @@ impl ClusterNode {
             clock: node_ctx.clock.clone(),
             linearizer: linearizer.clone(),
             metrics: node_ctx.metrics.clone(),
+            admission: shared.admission.clone(),
             append_bytes: Arc::new(Semaphore::new(permits)),
             entry_cache: EntryCache::new(node_ctx.config.key_read_cache_bytes),
         });
@@ -198,7 +212,7 @@ impl ClusterNode {
             metrics: node_ctx.metrics.clone(),
             timing: RaftTiming::from(&*node_ctx.config),
             entries_kept: node_ctx.config.table_logs.kept,
-            shared: SharedLimits::new(RunQueue::new(node_ctx.clock.simulated_poll())),
+            shared: shared.clone(),
         };
         let liveness = linearizer.liveness;
         Registry::new(Opener { groups, partitions, liveness, publish_metadata, tables })
@@ -232,6 +246,7 @@ impl ClusterNode {
         );
         self.spawn(self.clone().run_reconciler());
         self.spawn(self.clone().run_maintenance());
+        self.spawn(self.clone().run_admission());
         self.spawn(self.clone().run_retention());
         self.spawn(self.clone().run_drain());
         self.spawn(self.clone().maintain_groups());
@@ -294,6 +309,19 @@ impl ClusterNode {
         &self.liveness
     }
 
+    /// The replicas that a node's memory holds, if it has said so.
+    pub fn replicas_max(&self, node: NodeUuid) -> Option<u64> {
+        if node == self.me() {
+            return node_runtime::memory::replicas_max(&self.node_ctx.config);
+        }
+        self.liveness.replicas_max(node)
+    }
+
+    /// The partitions that requests to this node are about to add.
+    pub fn partitions_being_added(&self) -> &GaugeMetric {
+        &self.partitions_being_added
+    }
+
     pub fn writer(&self) -> &LogWriter {
         &self.node_ctx.writer
     }
@@ -338,9 +366,7 @@ impl ClusterNode {
 
     /// A group's leader and term: the newer of what the local replica and node heartbeats report.
     pub fn leader_of(&self, group: GroupId) -> Option<(ReplicaAddr, u64)> {
-        let status = self.registry.replica(group).map(|replica| replica.raft().status());
-        let own = status.filter(|status| status.vote_committed);
-        let own = own.and_then(|status| Some((status.leader?, status.term)));
+        let own = self.registry.replica(group).and_then(|replica| replica.raft().leader());
         own.into_iter().chain(self.liveness.lead_of(group)).max_by_key(|(_, term)| *term)
     }
 

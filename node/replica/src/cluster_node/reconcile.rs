@@ -35,7 +35,14 @@ impl ClusterNode {
         let mut changes = self.metadata.clone();
         loop {
             let moving = self.reconcile().await;
-            let pause = if moving { limits::RECONCILE_MOVING } else { limits::RECONCILE_INTERVAL };
+            let idle = self.registry.scan_pause(limits::SCAN_PAUSE_PER_GROUP);
+            let pause = if moving {
+                limits::RECONCILE_MOVING
+            } else {
+                limits::RECONCILE_INTERVAL.max(idle)
+            };
+            let earliest =
+                Instant::now() + self.registry.scan_pause(limits::URGENT_SCAN_PAUSE_PER_GROUP);
             let wait = tokio::time::timeout(pause, async {
                 tokio::select! {
                     biased;
@@ -44,13 +51,14 @@ impl ClusterNode {
                 }
             });
             drop(wait.await);
+            tokio::time::sleep_until(earliest).await;
         }
     }
 
     /// Runs one round. Returns whether another should follow soon, as during a replica move.
     async fn reconcile(self: &Arc<Self>) -> bool {
         let metadata = self.metadata();
-        self.sync_peers(&metadata);
+        self.sync_peers(&metadata).await;
         self.reopen_stopped_replicas().await;
         self.initialize_groups().await;
         if metadata.cluster_id().is_none() {
@@ -65,6 +73,7 @@ impl ClusterNode {
         self.track_recreated(&metadata);
         self.drive_removals(&metadata).await;
         for replica in self.registry.all() {
+            tokio::task::consume_budget().await;
             let group = replica.local_replica().group;
             if metadata.groups().contains_key(&group)
                 && replica.raft().summary().role == Role::Leader
@@ -85,7 +94,7 @@ impl ClusterNode {
     }
 
     /// Updates the peers' addresses, and watches exactly the current members.
-    fn sync_peers(&self, metadata: &MetadataState) {
+    async fn sync_peers(&self, metadata: &MetadataState) {
         let own = self.registry.local_replica(GroupId::METADATA);
         self.liveness.set_metadata_replica(own.map(|local_replica| local_replica.replica));
         let mut known: BTreeMap<NodeUuid, String> = BTreeMap::new();
@@ -95,6 +104,7 @@ impl ClusterNode {
             }
         });
         for replica in self.registry.all() {
+            tokio::task::consume_budget().await;
             for node in replica.raft().member_nodes() {
                 known.insert(NodeUuid(node.uuid), node.address);
             }
@@ -135,9 +145,18 @@ impl ClusterNode {
     /// Initializes new groups of which the local replica is a founder. The first founder does so at
     /// once, the others only after a timeout.
     async fn initialize_groups(&self) {
+        let mut new = Vec::new();
         for replica in self.registry.all() {
+            tokio::task::consume_budget().await;
+            if replica.raft().summary().last_index.is_none() {
+                new.push(replica);
+            }
+        }
+        let timeout = limits::FIRST_FOUNDER_TIMEOUT
+            + limits::for_groups(limits::ELECTION_SPREAD_PER_GROUP, new.len());
+        for replica in new {
             let is_first = replica.founder_index() == Some(0);
-            let is_due = is_first || replica.activity().age() >= limits::FIRST_FOUNDER_TIMEOUT;
+            let is_due = is_first || replica.activity().age() >= timeout;
             if is_due && replica.initialize().await && is_first {
                 replica.raft().elect().await;
             }
@@ -258,7 +277,7 @@ impl ClusterNode {
         let placed = metadata.replicas_on(self.node_ctx.me);
         // Ids only grow, so a lower id was replaced, perhaps before a restart.
         let missing = placed.filter(|(group, _, replica)| {
-            self.registry.local_replica(*group).is_none_or(|known| known.replica < replica.id)
+            self.registry.replica_id(*group).is_none_or(|known| known < replica.id)
         });
         missing
             .filter_map(|(group, record, replica)| {

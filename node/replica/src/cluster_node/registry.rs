@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use node_core::cause::Cause;
-use node_core::ids::GroupId;
+use node_core::ids::{GroupId, ReplicaId};
 use parking_lot::{Mutex, MutexGuard};
 use quipu_proto::peer::v1 as pb;
 use tokio::sync::oneshot;
@@ -17,6 +18,7 @@ use super::replica::{OpenError, Opener, Replica};
 use crate::partition::Partition;
 use node_raft::{ServeError, serve_stored_entry};
 use node_runtime::env::{WorkClass, run_blocking};
+use node_runtime::limits;
 use node_storage::log_writer::WriteRequest;
 use node_storage::{StorageError, WriteBatch, keys, leftovers, manifest};
 
@@ -71,6 +73,25 @@ impl Registry {
     /// All open replicas, in the order of their groups.
     pub fn all(&self) -> Vec<Arc<Replica>> {
         self.lock().open.values().cloned().collect()
+    }
+
+    /// The open replicas of the coordinators.
+    pub(super) fn coordinators(&self) -> Vec<Arc<Replica>> {
+        let groups = GroupId::COORDINATOR_FIRST..GroupId::PARTITION_FIRST;
+        self.lock().open.range(groups).map(|(_, replica)| replica.clone()).collect()
+    }
+
+    /// How long a job that visits all replicas should pause, with `each` for one of them.
+    pub(super) fn scan_pause(&self, each: Duration) -> Duration {
+        let replicas = self.lock();
+        limits::for_groups(each, replicas.open.len() + replicas.closed.len())
+    }
+
+    /// The id of this node's replica of a group, open or closed.
+    pub(super) fn replica_id(&self, group: GroupId) -> Option<ReplicaId> {
+        let replicas = self.lock();
+        let closed = || replicas.closed.get(&group).map(|closed| closed.local_replica.replica);
+        replicas.open.get(&group).map(|replica| replica.local_replica().replica).or_else(closed)
     }
 
     /// This node's replica of a group, open or closed.

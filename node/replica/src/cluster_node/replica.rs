@@ -223,13 +223,16 @@ impl Opener {
             activity: activity.clone(),
         }));
         let closed = CancellationToken::new();
-        let following = partition.clone();
-        spawn_until(&closed, async move { following.follow_log_start().await });
-        let indexing = partition.clone();
-        spawn_until(&closed, async move { indexing.index_events().await });
-        let metadata = self.publish_metadata.subscribe();
-        spawn_until(&closed, backfill_keys(partition.clone(), metadata.clone()));
-        spawn_until(&closed, find_misplaced_keys(partition.clone(), number, metadata));
+        let (own, metadata) = (partition.clone(), self.publish_metadata.subscribe());
+        // One task, because a node may have ten thousand of these that do nothing.
+        spawn_until(&closed, async move {
+            futures::join!(
+                own.follow_log_start(),
+                own.index_events(),
+                backfill_keys(own.clone(), metadata.clone()),
+                find_misplaced_keys(own.clone(), number, metadata),
+            );
+        });
         Ok(Replica {
             local_replica,
             raft,
@@ -308,7 +311,8 @@ impl Opener {
 }
 
 fn spawn_until(closed: &CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
-    let closed = closed.clone();
+    // Boxed, or the task would have room for the future twice.
+    let (closed, task) = (closed.clone(), Box::pin(task));
     node_runtime::env::spawn(async move {
         tokio::select! {
             biased;

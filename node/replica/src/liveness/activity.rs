@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use node_core::ids::GroupId;
 use parking_lot::Mutex;
 use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
@@ -14,10 +15,15 @@ use super::in_sync::InSync;
 use node_raft::RaftGroup;
 use node_runtime::limits;
 
+pub(super) type Unsettled = Mutex<Vec<GroupId>>;
+
 /// Tracks whether a local replica's group is active or quiesced.
 pub struct GroupActivity {
     raft: Arc<RaftGroup>,
     opened: Instant,
+    /// The groups that the next check visits, and whether this one is among them.
+    unsettled: Arc<Unsettled>,
+    is_unsettled: AtomicBool,
     /// This replica leads the group and has quiesced it.
     quiesced: AtomicBool,
     /// Another replica has.
@@ -59,7 +65,7 @@ impl Leading {
 pub(super) struct Leaderless {
     since: Option<(LeaderLoss, Instant)>,
     /// An election waits for the node to have room for it.
-    is_queued: bool,
+    pub(super) is_queued: bool,
     /// The earliest time for the next election.
     again_at: Option<Instant>,
     /// Elections started so far.
@@ -90,9 +96,11 @@ impl Leaderless {
 }
 
 impl GroupActivity {
-    pub(super) fn new(raft: Arc<RaftGroup>) -> Self {
+    pub(super) fn new(raft: Arc<RaftGroup>, unsettled: Arc<Unsettled>) -> Self {
         Self {
             raft,
+            unsettled,
+            is_unsettled: AtomicBool::new(false),
             opened: Instant::now(),
             quiesced: AtomicBool::new(false),
             leader_quiesced: AtomicBool::new(false),
@@ -112,6 +120,25 @@ impl GroupActivity {
         let age_ms = u64::try_from(self.age().as_millis()).unwrap_or(u64::MAX);
         self.active_ms.store(age_ms, Ordering::SeqCst);
         self.quiesced.store(false, Ordering::SeqCst);
+        self.check_again();
+    }
+
+    /// Has the monitor watch a follower for a while, since its term or its role may change.
+    pub fn expect_election(&self) {
+        if !self.is_leading.load(Ordering::Relaxed) {
+            self.touch();
+        }
+    }
+
+    pub(super) fn check_again(&self) {
+        if !self.is_unsettled.swap(true, Ordering::SeqCst) {
+            self.unsettled.lock().push(self.raft.group());
+        }
+    }
+
+    /// Call it BEFORE looking at the group, so that a later change causes another check.
+    pub(super) fn begin_check(&self) {
+        self.is_unsettled.store(false, Ordering::SeqCst);
     }
 
     pub fn is_quiesced(&self) -> bool {

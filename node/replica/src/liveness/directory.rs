@@ -44,6 +44,10 @@ pub(super) struct Directory {
     /// Groups whose leader's node has restarted and that no node has claimed since, with the lost
     /// leader's term.
     abandoned: BTreeMap<GroupId, u64>,
+    /// The active groups in each node's last update, ascending.
+    active: BTreeMap<NodeUuid, Vec<GroupId>>,
+    /// Groups whose claim has changed in more than its progress, until the monitor takes them.
+    pub(super) changed: BTreeSet<GroupId>,
 }
 
 /// The groups that one node leads, from one heartbeat response.
@@ -78,24 +82,36 @@ impl Directory {
     pub(super) fn apply_restart(&mut self, update: &LeaderUpdate<'_>) {
         let lost = self.claims.iter().filter(|(_, claim)| claim.leader_addr.node == update.node);
         let lost: Vec<_> = lost.map(|(group, claim)| (*group, claim.term)).collect();
-        self.claims.retain(|_, claim| claim.leader_addr.node != update.node);
+        self.forget(update.node);
         self.abandoned.extend(lost);
         self.apply_update(update);
     }
 
     pub(super) fn apply_update(&mut self, update: &LeaderUpdate<'_>) {
-        let mut led: BTreeSet<GroupId> = BTreeSet::new();
-        let quiesced = update.quiesced.into_iter().flatten().map(|lead| (lead, true));
-        for (lead, quiesced) in update.active.iter().map(|lead| (lead, false)).chain(quiesced) {
-            led.insert(GroupId(lead.group));
-            self.apply_lead(update, lead, quiesced);
+        let mut apply = |leads: &[pb::GroupLead], quiesced| {
+            leads.iter().for_each(|lead| self.apply_lead(update, lead, quiesced));
+            let mut groups = Vec::from_iter(leads.iter().map(|lead| GroupId(lead.group)));
+            groups.sort_unstable();
+            groups
+        };
+        let active = apply(update.active, false);
+        let quiesced = update.quiesced.map(|leads| apply(leads, true));
+        let is_its = |claim: &Claim| claim.leader_addr.node == update.node;
+        // Without a new list of quiesced groups, only one that was active can be gone.
+        let mut gone = self.active.remove(&update.node).unwrap_or_default();
+        if let Some(quiesced) = quiesced {
+            gone =
+                self.claims.iter().filter(|(_, it)| is_its(it)).map(|(group, _)| *group).collect();
+            gone.retain(|group| quiesced.binary_search(group).is_err());
         }
-        let has_quiesced_list = update.quiesced.is_some();
-        self.claims.retain(|group, claim| {
-            claim.leader_addr.node != update.node
-                || led.contains(group)
-                || (claim.quiesced && !has_quiesced_list)
-        });
+        for group in gone {
+            if active.binary_search(&group).is_err() && self.claims.get(&group).is_some_and(is_its)
+            {
+                self.claims.remove(&group);
+                self.changed.insert(group);
+            }
+        }
+        self.active.insert(update.node, active);
     }
 
     fn apply_lead(&mut self, update: &LeaderUpdate<'_>, lead: &pb::GroupLead, quiesced: bool) {
@@ -104,6 +120,7 @@ impl Directory {
             self.abandoned.remove(&group);
         }
         let known = self.claims.get_mut(&group);
+        let before = known.as_ref().map(|it| (it.term, it.quiesced, it.stalled));
         let claim = match known {
             Some(claim) if claim.term > lead.term => return,
             Some(claim) => claim,
@@ -124,6 +141,9 @@ impl Directory {
         // An older release does not say so, but its active leaders send heartbeats all the time.
         let is_old = |ms: u32| Duration::from_millis(ms.into()) > limits::QUIESCE_AFTER;
         claim.stalled = lead.stalled.unwrap_or_else(|| lead.quorum_age_ms.is_some_and(is_old));
+        if before != Some((claim.term, claim.quiesced, claim.stalled)) {
+            self.changed.insert(group);
+        }
         claim.in_sync.clone_from(&lead.in_sync);
         if quiesced && claim.known.len() > 1 {
             claim.known = claim.known.back().copied().into_iter().collect();
@@ -140,7 +160,9 @@ impl Directory {
 
     /// Drops the claims of a node that is no longer watched.
     pub(super) fn forget(&mut self, node: NodeUuid) {
-        self.claims.retain(|_, claim| claim.leader_addr.node != node);
+        let gone = self.claims.extract_if(.., |_, claim| claim.leader_addr.node == node);
+        self.changed.extend(gone.map(|(group, _)| group));
+        self.active.remove(&node);
     }
 
     /// Drops the abandoned mark of a group that no longer has a local replica.

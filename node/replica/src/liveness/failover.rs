@@ -44,11 +44,18 @@ impl Liveness {
         let live = claim.filter(|claim| round.alive.contains(&claim.leader_addr.node));
         if let Some(claim) = live.filter(|claim| !claim.stalled && claim.term >= summary.term) {
             *activity.leaderless.lock() = Leaderless::default();
+            if activity.idle() < limits::ELECTION_COUNTED_FOR * 2 {
+                activity.check_again();
+            }
             return activity.note_leader_quiesced(claim.quiesced);
+        }
+        activity.check_again();
+        round.leaderless += 1;
+        if activity.leaderless.lock().is_queued {
+            return;
         }
         let status = activity.raft().status();
         let loss = self.leader_loss(group, claim, &status);
-        round.leaderless += 1;
         if let Some(how) = self.due_campaign(activity, loss, &status, round) {
             match how {
                 Campaign::TakeOver => tracing::debug!(%group, "taking over"),

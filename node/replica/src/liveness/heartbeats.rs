@@ -167,6 +167,8 @@ impl Liveness {
             }
             peer.unreachable = nodes_of(&response.unreachable);
             peer.disk_low = response.disk_low;
+            peer.load.clone_from(&response.load);
+            peer.replicas_max = response.replicas_max;
             let half = sent_at.elapsed() / 2;
             let expected = i128::from(self.clock.now_ms()) - half_ms(half);
             let skew = i128::from(response.clock_ms) - expected;
@@ -283,10 +285,16 @@ impl Liveness {
             active: leads.active.iter().map(older).collect(),
             parked_version: leads.quiesced_version,
             parked_included: quiesced_included,
-            parked: if quiesced_included { leads.quiesced.clone() } else { Vec::new() },
+            parked: if quiesced_included {
+                leads.quiesced.values().cloned().collect()
+            } else {
+                Vec::new()
+            },
             unreachable: self.unreachable(),
             disk_low: self.disk_low.load(Ordering::Relaxed),
-            // The caller fills these in from the metadata.
+            load: Some(self.load.lock().clone()),
+            // The caller fills these in.
+            replicas_max: None,
             removed: false,
             replaced: false,
         }

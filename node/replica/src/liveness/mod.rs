@@ -58,7 +58,9 @@ pub struct Liveness {
     unknown_peers: Mutex<BTreeMap<NodeUuid, String>>,
     directory: Mutex<Directory>,
     activities: Mutex<BTreeMap<GroupId, Arc<GroupActivity>>>,
+    unsettled: Arc<activity::Unsettled>,
     leads: Mutex<LocalLeaderships>,
+    load: Mutex<pb::LoadSignal>,
     disk_low: AtomicBool,
     any_disk_low: AtomicBool,
     /// Nodes that should lead a group only if no other node can.
@@ -69,6 +71,8 @@ pub struct Liveness {
     departure: watch::Sender<Option<Departure>>,
     /// Signalled whenever a peer recovers or restarts.
     recovered: watch::Sender<()>,
+    /// Such peers whose groups the monitor has not woken yet.
+    returned: Mutex<BTreeSet<NodeUuid>>,
     /// Triggers a failover check before its interval has passed.
     check_now: Notify,
 }
@@ -90,6 +94,8 @@ struct WatchedPeer {
     /// Nodes that the peer reports as unreachable.
     unreachable: BTreeSet<NodeUuid>,
     disk_low: bool,
+    load: Option<pb::LoadSignal>,
+    replicas_max: Option<u64>,
     /// The peer's clock minus this node's clock.
     clock_skew_ms: Option<i64>,
     quiesced_version_seen: u64,
@@ -100,12 +106,12 @@ struct WatchedPeer {
     was_misrouted: bool,
 }
 
-/// The groups that this node leads, as sent in heartbeat responses. Rebuilt by `monitor`.
+/// The groups that this node leads, as sent in heartbeat responses. Kept by `monitor`.
 struct LocalLeaderships {
     made: Instant,
     active: Vec<pb::GroupLead>,
     quiesced_version: u64,
-    quiesced: Vec<pb::GroupLead>,
+    quiesced: BTreeMap<GroupId, pb::GroupLead>,
 }
 
 /// The arguments of [`Liveness::new`].
@@ -129,7 +135,7 @@ impl Liveness {
             made: started,
             active: Vec::new(),
             quiesced_version,
-            quiesced: Vec::new(),
+            quiesced: BTreeMap::new(),
         };
         Arc::new(Self {
             me,
@@ -144,13 +150,16 @@ impl Liveness {
             unknown_peers: Mutex::default(),
             directory: Mutex::default(),
             activities: Mutex::default(),
+            unsettled: Arc::default(),
             leads: Mutex::new(leads),
+            load: Mutex::default(),
             disk_low: AtomicBool::new(false),
             any_disk_low: AtomicBool::new(false),
             drained: Mutex::default(),
             metadata_replica: Mutex::default(),
             departure: watch::Sender::new(None),
             recovered: watch::Sender::new(()),
+            returned: Mutex::default(),
             check_now: Notify::new(),
         })
     }
@@ -158,13 +167,15 @@ impl Liveness {
     /// Starts managing the heartbeats and failover of a local replica.
     pub(crate) fn watch_group(&self, raft: Arc<RaftGroup>) -> Arc<GroupActivity> {
         let group = raft.group();
-        let activity = Arc::new(GroupActivity::new(raft));
+        let activity = Arc::new(GroupActivity::new(raft, self.unsettled.clone()));
         self.activities.lock().insert(group, activity.clone());
+        activity.touch();
         activity
     }
 
     pub(crate) fn forget_group(&self, group: GroupId) {
         self.activities.lock().remove(&group);
+        self.unsettled.lock().push(group);
         self.directory.lock().forget_group(group);
     }
 
@@ -272,6 +283,24 @@ impl Liveness {
         watched.iter().filter_map(|(node, peer)| Some((*node, peer.clock_skew_ms?))).collect()
     }
 
+    /// Sets what this node's heartbeats say about its load.
+    pub(crate) fn set_load(&self, load: pb::LoadSignal) {
+        *self.load.lock() = load;
+    }
+
+    /// What the live peers last said about their load. Each report of late appends counts once.
+    pub(crate) fn peer_loads(&self) -> Vec<pb::LoadSignal> {
+        let mut watched = self.watched.lock();
+        let loads = watched.values_mut().filter(|peer| !peer.was_dead).flat_map(|it| &mut it.load);
+        loads
+            .map(|it| pb::LoadSignal { late: std::mem::take(&mut it.late), ..it.clone() })
+            .collect()
+    }
+
+    pub(crate) fn replicas_max(&self, peer: NodeUuid) -> Option<u64> {
+        self.watched.lock().get(&peer)?.replicas_max
+    }
+
     /// The number of live peers.
     pub(crate) fn alive_peers(&self) -> usize {
         let now = self.now_ms();
@@ -328,12 +357,7 @@ impl Liveness {
     /// up. Also signals closed local replicas, which may need entries from it.
     fn wake_groups_of(&self, node: NodeUuid) {
         self.recovered.send_replace(());
-        let activities: Vec<_> = self.activities.lock().values().cloned().collect();
-        for activity in activities {
-            if activity.raft().status().members.values().any(|member| *member == node) {
-                activity.touch();
-            }
-        }
+        self.returned.lock().insert(node);
     }
 
     fn now_ms(&self) -> u64 {
@@ -350,6 +374,8 @@ impl WatchedPeer {
             incarnation: None,
             unreachable: BTreeSet::new(),
             disk_low: false,
+            load: None,
+            replicas_max: None,
             clock_skew_ms: None,
             quiesced_version_seen: 0,
             heartbeat_now: Arc::new(Notify::new()),

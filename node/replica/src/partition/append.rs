@@ -11,6 +11,7 @@ mod planted;
 mod result;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -33,6 +34,7 @@ use super::machine::PartitionShared;
 use super::{Partition, PartitionContext};
 use crate::liveness::GroupActivity;
 use node_raft::{Applied, GroupLog, RaftGroup, Role};
+use node_runtime::admission::Permit;
 use node_runtime::limits;
 
 /// One batch to append.
@@ -46,6 +48,8 @@ pub struct NewAppend {
     /// The batch's event ids, if the topic deduplicates by id.
     pub ids: Option<BatchIds>,
     pub deadline: Instant,
+    /// How long the batch took to be validated.
+    pub validating: Duration,
     /// Accept any sequence number if the partition does not know the producer.
     pub any_sequence: bool,
     /// Marks the batch in the log as having validated records.
@@ -68,6 +72,7 @@ impl NewAppend {
             keys: None,
             ids: None,
             deadline,
+            validating: Duration::ZERO,
             any_sequence: false,
             validated: false,
             on_disk: false,
@@ -83,8 +88,14 @@ struct QueuedAppend {
     log_append_time: bool,
     deadline: Instant,
     reply: oneshot::Sender<AppendResult>,
-    /// Released when the append completes.
-    _permit: OwnedSemaphorePermit,
+    held: Held,
+}
+
+/// Released when the append completes.
+struct Held {
+    _bytes: OwnedSemaphorePermit,
+    admitted: Permit,
+    validating: Duration,
 }
 
 /// The append queue of one partition.
@@ -104,7 +115,7 @@ impl Ticket {
     pub async fn answer(self) -> AppendResult {
         let mut deadline = self.deadline;
         if zoo::is(Bug::SlowIsRefused) {
-            deadline = deadline.min(Instant::now() + std::time::Duration::from_millis(200));
+            deadline = deadline.min(Instant::now() + Duration::from_millis(200));
         }
         match tokio::time::timeout_at(deadline, self.reply).await {
             Ok(Ok(reply)) => reply,
@@ -125,6 +136,7 @@ impl Partition {
             keys,
             ids,
             deadline,
+            validating,
             any_sequence,
             validated,
             on_disk,
@@ -161,6 +173,10 @@ impl Partition {
             let resumed = tokio::time::timeout_at(deadline, self.append_pause.read()).await;
             drop(resumed.map_err(|_| AppendError::Overloaded)?);
         }
+        // Half of the time is left for the append itself, so that being held back never fails it.
+        let left = deadline.saturating_duration_since(Instant::now());
+        let wait_max = if is_marker { Duration::ZERO } else { left / 2 };
+        let admitted = self.appends.admit_within(append.entry_bytes(), wait_max).await;
         // Cap the permits, so that the largest batch fits the smallest allowed budget.
         let bytes = u64::try_from(append.entry_bytes()).unwrap_or(u64::MAX);
         let bytes =
@@ -173,8 +189,8 @@ impl Partition {
         };
         let appender = self.appender.get_or_init(|| Appender::start(self));
         let (sender, reply) = oneshot::channel();
-        let waiting =
-            QueuedAppend { append, log_append_time, deadline, reply: sender, _permit: permit };
+        let held = Held { _bytes: permit, admitted, validating };
+        let waiting = QueuedAppend { append, log_append_time, deadline, reply: sender, held };
         match tokio::time::timeout_at(deadline, appender.queue.send(Box::new(waiting))).await {
             Ok(Ok(())) => Ok(Ticket { reply, deadline }),
             Ok(Err(_)) => Err(AppendError::Stopped(Cause::new("the replica is closing"))),
@@ -298,12 +314,13 @@ impl Worker {
         let is_stamped = stamp(&mut pending, time);
         let (batches, responders): (Vec<_>, Vec<_>) = pending
             .into_iter()
-            .map(|waiting| (waiting.append, (waiting.reply, waiting._permit)))
+            .map(|waiting| (waiting.append, (waiting.reply, waiting.held)))
             .unzip();
         #[cfg(quipu_zoo)]
         let sizes = planted::sizes(&batches);
         let command = Append { time, batches }.encode();
         let held = self.context.metrics.raft.proposals_in_flight.hold(1);
+        let proposed_at = Instant::now();
         let proposed = match self.raft.propose(command).await {
             Ok(proposed) => proposed,
             Err(failure) => {
@@ -328,7 +345,8 @@ impl Worker {
                     let time_ms = logs_time.unwrap_or(time).ms();
                     #[cfg(quipu_zoo)]
                     let outcomes = planted::with_predicted_offsets(outcomes, &predicted);
-                    for ((reply, _), outcome) in responders.into_iter().zip(outcomes) {
+                    for ((reply, held), outcome) in responders.into_iter().zip(outcomes) {
+                        held.admitted.committed(held.validating, proposed_at);
                         let result = append_result(outcome, position.term, time_ms);
                         drop(reply.send(result));
                     }

@@ -9,6 +9,7 @@ use super::Partition;
 use super::read::BatchReader;
 use super::scan::{self, Visitor};
 use node_raft::Role;
+use node_runtime::admission::Work;
 use node_runtime::env::WorkClass;
 use node_runtime::limits;
 
@@ -82,6 +83,9 @@ impl Partition {
         let mut command =
             IndexKeys { time, keys_end: view.keys_end, base_offset, keys: Vec::new() };
         if base_offset < view.stable_offset {
+            // While appends are paused for these steps, they wait for nothing else.
+            let is_paused = self.append_pause.try_read().is_err();
+            let _permit = if is_paused { None } else { Some(self.admit(Work::Index, 0).await) };
             let reader = BatchReader { disk: WorkClass::Index, ..self.reader.clone() };
             let run = reader.read(base_offset, view.stable_offset, limits::SCANNED_BYTES_AT_ONCE);
             let run = run.await.inspect_err(|failure| log(failure)).ok()?;

@@ -72,6 +72,19 @@ impl OffsetIndex {
         }
     }
 
+    /// Evicts the stored records of the entries before `index`, except for the newest few.
+    pub(super) fn evict_before(&self, index: u64) {
+        let Recent { records, stored_end } = &mut *self.lock();
+        let old = records
+            .partition_point(|it| it.position.index < index && it.next_offset() <= *stored_end);
+        // The results of appends in flight need theirs.
+        let old = old.min(records.len().saturating_sub(limits::ENTRIES_IN_FLIGHT_MAX));
+        if old > 0 {
+            records.drain(..old);
+            records.shrink_to_fit();
+        }
+    }
+
     /// Forgets all that is in memory, after a checkpoint was installed.
     pub fn clear(&self) {
         self.lock().records.clear();

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Partition;
 use super::read::BatchReader;
+use node_runtime::admission::Work;
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 
@@ -63,11 +64,13 @@ impl Partition {
                 }
                 continue;
             }
+            let permit = self.admit(Work::Index, 0).await;
             let run = reader.read(next, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE).await;
             let batches = run.unwrap_or_default().bytes;
             let is_misplaced = move |key: &[u8]| partition_of_key(key, count) != number;
             let (found, end) =
                 run_blocking(WorkClass::Index, move || scan(batches, next, is_misplaced)).await;
+            drop(permit);
             self.misplaced.found.fetch_or(found, Ordering::Relaxed);
             // No progress means that retention has deleted the entry, or it is being repaired.
             let pause =

@@ -48,6 +48,7 @@ mod transactions;
 mod trim;
 
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use node_core::ids::{GroupId, ReplicaId, TopicName};
 use node_core::time::EntryTime;
@@ -73,6 +74,7 @@ pub use trim::TrimError;
 use crate::linearize::Linearizer;
 use crate::liveness::GroupActivity;
 use node_raft::RaftGroup;
+use node_runtime::admission::{Admission, Flow, Permit, Work};
 use node_runtime::env::{Clock, WorkClass};
 use node_runtime::metrics::Metrics;
 
@@ -84,6 +86,7 @@ pub struct PartitionContext {
     /// Limits the bytes of pending appends on this node; one permit for each byte.
     pub(crate) append_bytes: Arc<Semaphore>,
     pub(crate) entry_cache: EntryCache,
+    pub(crate) admission: Arc<Admission>,
 }
 
 /// One partition's replica.
@@ -94,6 +97,7 @@ pub struct Partition {
     activity: Arc<GroupActivity>,
     shared: Arc<PartitionShared>,
     reader: BatchReader,
+    appends: Arc<Flow>,
     /// Started by the first append, so a follower has none.
     appender: OnceLock<Appender>,
     /// Appends wait while `backfill` holds this.
@@ -123,7 +127,10 @@ impl Partition {
             log: raft.log().clone(),
             index: shared.index.clone(),
             disk: WorkClass::Client,
+            flow: context.admission.flow(Work::Read, topic.as_str()),
+            tasks: raft.tasks().clone(),
         };
+        let appends = context.admission.flow(Work::Append, topic.as_str());
         let config = watch::Sender::new(config);
         let ages = retention::Ages::new();
         let misplaced = misplaced::MisplacedKeys::default();
@@ -134,6 +141,7 @@ impl Partition {
             activity,
             shared,
             reader,
+            appends,
             appender: OnceLock::new(),
             append_pause: RwLock::default(),
             config,
@@ -167,11 +175,24 @@ impl Partition {
     }
 
     pub fn set_config(&self, config: TopicConfig) {
+        let target = config.latency_p99_ms().map(Duration::from_millis);
+        self.appends.set_target(target);
+        self.raft.tasks().set_urgent(target.is_some());
         self.config.send_if_modified(|current| {
             let changed = *current != config;
             *current = config;
             changed
         });
+    }
+
+    /// Frees the index records of entries that have left memory, which the node limits as a whole.
+    pub(crate) fn trim_index_cache(&self) {
+        self.shared.index.evict_before(self.raft.log().cached_range().start);
+    }
+
+    /// Waits for the turn of one step of `work`, which is charged until the result is dropped.
+    async fn admit(&self, work: Work, bytes: usize) -> Permit {
+        self.context.admission.flow(work, "").admit(bytes).await
     }
 
     /// Has openraft adopt the checkpoint at the log start as its snapshot whenever the start moves.

@@ -19,8 +19,10 @@ use super::index::{IndexError, OffsetIndex};
 use super::memory::{NoMemoryError, Reservation};
 use super::scan;
 use node_raft::{GroupLog, LogCommandBytes};
+use node_runtime::admission::Flow;
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
+use node_runtime::run_queue::TaskGroup;
 
 /// The memory that a read uses for each entry in addition to its payload.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
@@ -90,6 +92,10 @@ pub struct BatchReader {
     pub log: Arc<GroupLog>,
     pub index: Arc<OffsetIndex>,
     pub disk: WorkClass,
+    /// The bulk reads of the topic.
+    pub flow: Arc<Flow>,
+    /// Urgent if the topic has a latency target.
+    pub tasks: Arc<TaskGroup>,
 }
 
 impl BatchReadError {
@@ -200,6 +206,9 @@ impl BatchReader {
             let again = self.for_load(memory).plan(offset..end, bytes_max).await;
             plan = again.inspect_err(|_| memory.resize(0))?;
         }
+        let is_light = plan.bytes < limits::BULK_READ_BYTES_MIN || self.tasks.is_urgent();
+        let is_bulk = !is_light || plan.next_offset < plan.wanted.end;
+        let _permit = if is_bulk { Some(self.flow.admit(plan.bytes).await) } else { None };
         let run = self.for_load(memory).load(plan).await;
         memory.resize(before + run.as_ref().map_or(0, |run| run.bytes.len()));
         run

@@ -10,6 +10,7 @@ use super::memory::Reservation;
 use super::read::BatchReadError;
 use super::{EventRules, Partition};
 use node_core::cause::Cause;
+use node_runtime::admission::Work;
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
@@ -116,8 +117,12 @@ impl Partition {
         let mut batches = std::mem::take(&mut fetched.record_set);
         let mut is_validated = fetched.is_validated;
         while !batches.is_empty() {
+            let is_bulk = batches.len() >= limits::BULK_READ_BYTES_MIN;
+            let permit =
+                if is_bulk { Some(self.admit(Work::Filter, batches.len()).await) } else { None };
             let mut scanned =
                 run_in_place(WorkClass::Filter, || scan.scan_batches(batches, is_validated)).await;
+            drop(permit);
             // A read with progress ends here, so that each read waits for one schema at most.
             if let Some(id) = scan.missing_schema.take()
                 && scan.next_offset == query.offset

@@ -73,8 +73,12 @@ pub enum LogFilterError {
 /// Targets that are silenced: errors that openraft also returns to its caller (every message to a
 /// closed replica), and every failed heartbeat and append. The node logs what an operator needs of
 /// these itself.
-const LEFT_OUT: [&str; 3] =
-    ["openraft::raft::=off", "openraft::core::heartbeat=off", "openraft::replication=error"];
+const LEFT_OUT: [&str; 4] = [
+    "openraft::raft::=off",
+    "openraft::core::heartbeat=off",
+    "openraft::replication=error",
+    "openraft::engine::handler::replication_handler=error",
+];
 
 /// Parses a filter in the syntax of `EnvFilter`, but rejects invalid parts instead of ignoring
 /// them.

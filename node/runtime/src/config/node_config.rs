@@ -59,6 +59,8 @@ pub struct NodeConfig {
     pub append_in_flight_bytes_max: u64,
     /// Free bytes on the disk of `data_dir` below which appends get DISK_FULL.
     pub disk_reserve_bytes: u64,
+    /// The memory that the node may use; it limits the replicas. 0: `quipud` asks the system.
+    pub memory_bytes: u64,
     /// Memory for the entries that reads by key have needed.
     pub key_read_cache_bytes: u64,
     /// The storage engine's cache and buffer sizes.
@@ -147,6 +149,7 @@ impl Default for NodeConfig {
             log: LogConfig { format: LogFormat::Text, level: "info".to_owned() },
             append_in_flight_bytes_max: 64 << 20,
             disk_reserve_bytes: 512 << 20,
+            memory_bytes: 0,
             key_read_cache_bytes: 64 << 20,
             storage: StorageConfig { cache_bytes: 64 << 20, write_buffer_bytes: 64 << 20 },
             election_timeout: Duration::from_millis(1500),

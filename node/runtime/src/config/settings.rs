@@ -302,6 +302,16 @@ pub const SETTINGS: &[Setting] = &[
         show: |config| integer(config.disk_reserve_bytes),
     },
     Setting {
+        key: "memory-bytes",
+        placeholder: "BYTES",
+        help: "Memory that the node may use, which limits its replicas; 0: all that it is allowed",
+        required: false,
+        set: |config, text| {
+            bytes(text, 0..=limits::SETTING_BYTES_MAX).map(|bytes| config.memory_bytes = bytes)
+        },
+        show: |config| integer(config.memory_bytes),
+    },
+    Setting {
         key: "key-read-cache-bytes",
         placeholder: "BYTES",
         help: "Memory for records that were read by their keys",

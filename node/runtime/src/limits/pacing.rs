@@ -42,17 +42,40 @@ pub const ELECTION_SPREAD_PER_GROUP: Duration = Duration::from_millis(5);
 pub const QUORUM_CHECKS_AT_ONCE: usize = 256;
 /// The longest interval between two attempts of one leader.
 pub const QUORUM_RETRY_MAX: Duration = Duration::from_millis(320);
-/// A node sends the Raft heartbeats of one group in this time, on average, however many are active.
+/// A node sends the Raft heartbeats of one group in this time at most, however many are active.
 pub const HEARTBEAT_SPACING: Duration = Duration::from_millis(2);
-/// The least pause between two failover checks, for each local replica.
-pub const FAILOVER_PAUSE_PER_GROUP: Duration = Duration::from_micros(20);
+/// The interval of a group's heartbeats is at least this for each active leader of the node.
+pub const HEARTBEAT_INTERVAL_PER_GROUP: Duration = Duration::from_millis(10);
+/// The least pause between two failover checks, for each replica that the first has visited.
+pub const FAILOVER_PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
+/// Replicas that a check visits in turn although nothing has happened to them.
+pub const SETTLED_GROUPS_CHECKED: usize = 64;
+/// A periodic job that visits all replicas pauses for at least this long for each.
+pub const SCAN_PAUSE_PER_GROUP: Duration = Duration::from_micros(500);
+/// The same for a job that an event has triggered, or that a request waits for.
+pub const URGENT_SCAN_PAUSE_PER_GROUP: Duration = Duration::from_micros(50);
+/// The longest that a commit notice is held: [`HEARTBEAT_SPACING`] for each active leader.
+pub const COMMIT_NOTICE_HELD_MAX: Duration = Duration::from_secs(1);
 
 /// Bytes of stored and applied entries that all groups together keep in memory.
 pub const TAILS_BYTES_MAX: usize = 64 << 20;
 /// What each group may keep beyond that limit, until it is quiesced.
 pub const TAIL_BYTES_MIN: usize = 8 << 10;
 
+/// The memory that is planned for a replica: an active leader's, with room for a failover. As
+/// published, openraft allocates queues that a replica in use touches all of (docs/adr/0017).
+pub const REPLICA_MEMORY_BYTES: u64 =
+    if option_env!("QUIPU_OPENRAFT_PATCHED").is_some() { 128 << 10 } else { 1_536 << 10 };
+/// The memory that is planned for the program, the newest entries and the responses to reads.
+pub const BASE_MEMORY_BYTES: u64 = 384 << 20;
+
 /// Lines that one statement logs in [`LOG_INTERVAL`]; further ones are only counted.
 pub const LOG_LINES_PER_STATEMENT_MAX: u64 = 20;
 /// See [`LOG_LINES_PER_STATEMENT_MAX`].
 pub const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// `each` for every one of `groups`, in whole milliseconds: nothing for a few groups.
+pub fn for_groups(each: Duration, groups: usize) -> Duration {
+    let ms = each.saturating_mul(u32::try_from(groups).unwrap_or(u32::MAX)).as_millis();
+    Duration::from_millis(u64::try_from(ms).unwrap_or(u64::MAX))
+}

@@ -41,6 +41,12 @@ pub struct Metrics {
     pub groups_led: GaugeMetric,
     /// Raft groups that this node leads and has quiesced.
     pub groups_parked: GaugeMetric,
+    /// Raft groups that this node leads and has not.
+    pub groups_active: GaugeMetric,
+    /// Topics whose p99 on this node was above their target in the last window.
+    pub latency_targets_missed: GaugeMetric,
+    /// Flows of which admission control held requests back in the last window.
+    pub flows_held: GaugeMetric,
 }
 
 /// Client appends, counted on the partition's leader.
@@ -185,6 +191,11 @@ impl Metrics {
                 .gauge("groups_hosted", "Raft groups with a replica on this node"),
             groups_led: registrar.gauge("groups_led", "Raft groups that this node leads"),
             groups_parked: registrar.gauge("groups_parked", "Raft groups at rest on this node"),
+            groups_active: registrar
+                .gauge("groups_active", "Raft groups in use that this node leads"),
+            latency_targets_missed: registrar
+                .gauge("latency_targets_missed", "Topics whose p99 is above their target"),
+            flows_held: registrar.gauge("flows_held", "Flows of bulk work that are held back"),
             registry: Arc::new(registry),
         }
     }

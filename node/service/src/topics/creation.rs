@@ -15,8 +15,8 @@ use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
 use tokio::time::Instant;
 
-use super::settings::{check_event_formats, invalid_config, is_dropped};
-use super::{Created, Repeat, Topic, await_leaders, formed_metadata, propose};
+use super::settings::{check_level, invalid_config, is_dropped};
+use super::{Created, Repeat, Topic, await_leaders, formed_metadata, memory, propose};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, names};
@@ -89,18 +89,21 @@ pub async fn check_creation(
     let request = request?;
     ctx.allow(Operation::Create, access::topic(&request.name))?;
     let metadata = formed_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
-    plan(&cluster_node, &metadata, &request).map(|(planned, _)| planned)
+    let (planned, command) = plan(&cluster_node, &metadata, &request)?;
+    memory::reserve(&cluster_node, &metadata, &command, planned.partitions).map(|_| planned)
 }
 
 async fn create_in(cluster_node: &ClusterNode, request: &NewTopic) -> Result<Topic, ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let metadata = formed_metadata(cluster_node, deadline).await?;
     let (Planned { id, partitions, .. }, command) = plan(cluster_node, &metadata, request)?;
+    let reserved = memory::reserve(cluster_node, &metadata, &command, partitions)?;
     // A retry is safe: the topic id distinguishes it from a second topic of the same name.
     match propose(cluster_node, command, Repeat::Harmless, deadline).await? {
         MetadataOutcome::TopicCreated => {}
         other => return Err(ApiError::of_topic_outcome(other, request.name.as_str())),
     }
+    drop(reserved);
     if metadata.level() < FeatureLevel::SETTINGS && request.edits.iter().any(is_dropped) {
         let topic = request.name.as_str();
         tracing::warn!(topic, "settings without effect are not stored before feature level 5");
@@ -123,7 +126,7 @@ fn plan(
     let mut config =
         TopicConfig::of_new_topic(&request.edits, metadata.settings(), metadata.level())
             .map_err(|error| invalid_config(&error))?;
-    check_event_formats(metadata, &config)?;
+    check_level(metadata, &config)?;
     if metadata.level() < FeatureLevel::SETTINGS {
         config.overrides = Overrides::default();
     }

@@ -6,11 +6,12 @@ use node_core::metadata::{AddPartitions, MetadataCommand, MetadataOutcome};
 use tokio::time::Instant;
 
 use super::creation::assignment;
-use super::{Created, Repeat, Topic, await_leaders, propose};
+use super::{Created, Repeat, Topic, await_leaders, memory, propose};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, names, route};
 use node_runtime::limits;
+use node_runtime::metrics::InFlight;
 
 /// A request to add partitions to a topic.
 #[derive(Debug)]
@@ -26,6 +27,7 @@ pub struct MorePartitions {
 pub struct Growth {
     add: AddPartitions,
     command: MetadataCommand,
+    reserved: InFlight,
     /// The topic's current number of partitions.
     pub partitions_now: u32,
 }
@@ -69,14 +71,16 @@ pub async fn check_growth(
         return Err(ApiError::assignment(&format!("each partition needs {replicas} nodes")));
     }
     let partitions_now = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
-    Ok(Growth { add, command, partitions_now })
+    let more = partitions.saturating_sub(partitions_now);
+    let reserved = memory::reserve(&cluster_node, &metadata, &command, more)?;
+    Ok(Growth { add, command, reserved, partitions_now })
 }
 
 /// Adds the partitions, and waits for them to elect leaders, until the deadline. Idempotent.
 pub async fn grow(ctx: &RequestContext, growth: Growth) -> Result<Topic, ApiError> {
     let cluster_node = ctx.cluster_node()?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let Growth { add: AddPartitions { name, id, partitions }, command, .. } = growth;
+    let Growth { add: AddPartitions { name, id, partitions }, command, reserved, .. } = growth;
     let grown = async {
         match propose(&cluster_node, command, Repeat::Harmless, deadline).await? {
             MetadataOutcome::PartitionsAdded => Ok(()),
@@ -85,6 +89,7 @@ pub async fn grow(ctx: &RequestContext, growth: Growth) -> Result<Topic, ApiErro
     };
     let what = format!("grow to {partitions} partitions");
     ctx.run_audited(Operation::Alter, access::topic(&name), what, Box::pin(grown)).await?;
+    drop(reserved);
     let created = Created { id, partitions, what: "the creation of the partitions" };
     await_leaders(&cluster_node, &name, created, deadline).await
 }

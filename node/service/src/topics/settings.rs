@@ -13,7 +13,7 @@ use node_core::metadata::{
     Configure, ConfigureTopic, MetadataCommand, MetadataOutcome, MetadataState, TopicRecord,
 };
 use node_core::settings::{Definition, Edit, EditKind, Scope, Settings};
-use node_core::topic_config::{ConfigError, Setting, TopicConfig, event_format_setting};
+use node_core::topic_config::{ConfigError, TopicConfig, is_own_setting};
 use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
@@ -130,9 +130,12 @@ pub(super) fn invalid_config(error: &ConfigError) -> ApiError {
 }
 
 /// Rejects settings that older nodes would store and ignore.
-pub(super) fn check_event_formats(metadata: &MetadataState, config: &TopicConfig) -> ApiResult<()> {
+pub(super) fn check_level(metadata: &MetadataState, config: &TopicConfig) -> ApiResult<()> {
     if config.has_event_formats() && metadata.level() < FeatureLevel::EVENT_FORMATS {
         return Err(ApiError::level_too_low(FeatureLevel::EVENT_FORMATS));
+    }
+    if config.latency_p99_ms().is_some() && metadata.level() < FeatureLevel::SETTINGS {
+        return Err(ApiError::level_too_low(FeatureLevel::SETTINGS));
     }
     Ok(())
 }
@@ -212,7 +215,7 @@ fn plan_topic(
     let config = topic.config.edited(edits, metadata.settings());
     let name = name.clone();
     let config = config.map_err(|error| invalid_config(&error))?;
-    check_event_formats(metadata, &config)?;
+    check_level(metadata, &config)?;
     if metadata.level() >= FeatureLevel::SETTINGS {
         let is_changed = config != topic.config;
         let configure =
@@ -264,8 +267,7 @@ fn audit_text(owner: &Owner, edits: &[Edit]) -> String {
     };
     let is_known = |edit: &&Edit| {
         definitions.iter().any(|definition| definition.name == edit.name)
-            || Setting::ALL.iter().any(|setting| setting.name() == edit.name)
-            || event_format_setting(&edit.name).is_some()
+            || is_own_setting(&edit.name)
     };
     let known = edits.iter().filter(is_known).take(CONFIG_CHANGES_MAX);
     // A URL with a login is refused, but the attempt is recorded.

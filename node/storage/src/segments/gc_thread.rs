@@ -21,6 +21,13 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause for each copied byte, which limits copying to 100 MB/s.
 const PAUSE_NANOS_PER_BYTE: u64 = 10;
 
+/// See [`crate::Engine::pace_rewriting`].
+#[derive(Default)]
+pub(super) struct Pace {
+    pub(super) share: Option<f64>,
+    pub(super) copied_for: Duration,
+}
+
 /// Owns the thread. Dropping it stops the thread and waits for the current step.
 pub(super) struct GcThread {
     stop: SyncSender<()>,
@@ -61,8 +68,11 @@ fn run(store: &Store, stopped: &Receiver<()>) {
             Ok(Step::Worked) => Duration::ZERO,
             Ok(Step::Copied { bytes, is_behind }) => {
                 let pause = Duration::from_nanos(u64_of(bytes) * PAUSE_NANOS_PER_BYTE);
-                // A slow copy has competed with appends, so leave them the disk for as long again.
-                if is_behind { pause } else { pause.max(began.elapsed()) }
+                let (took, mut pace) = (began.elapsed(), store.gc_pace.lock());
+                pace.copied_for += took;
+                // A copy competes with appends, so leave them the disk for at least as long again.
+                let share = pace.share.unwrap_or(0.5).clamp(0.01, 0.5);
+                if is_behind { pause } else { pause.max(took.div_f64(share) - took) }
             }
             Err(error) => {
                 tracing::error!(%error, "could not give back the space of deleted entries");

@@ -69,6 +69,7 @@ struct Store {
     /// Held while waiting for `writer`, so that a busy log writer can't starve garbage collection.
     writer_turnstile: Mutex<()>,
     gc: Mutex<GarbageCollector>,
+    gc_pace: Mutex<gc_thread::Pace>,
     /// Freed files that wait to be recycled as new segments.
     spare: Mutex<Vec<Segment>>,
     /// The number of segments freed. If it changes during a read, the read may have seen reused
@@ -93,6 +94,7 @@ impl SegmentEngine {
             writer: std::sync::Mutex::default(),
             writer_turnstile: Mutex::default(),
             gc: Mutex::default(),
+            gc_pace: Mutex::default(),
             spare: Mutex::default(),
             segments_freed: AtomicU64::new(0),
         });
@@ -138,6 +140,12 @@ impl Engine for SegmentEngine {
         }
         let pair = || Ok(Vec::from_iter(row()?.map(|row| (Bytes::copy_from_slice(key), row))));
         Ok(self.store.entries(pair)?.pop().map(|(_, value)| value))
+    }
+
+    fn pace_rewriting(&self, share: Option<f64>) -> std::time::Duration {
+        let mut pace = self.store.gc_pace.lock();
+        pace.share = share;
+        std::mem::take(&mut pace.copied_for)
     }
 
     fn cached_row(&self, key: &[u8]) -> Option<Bytes> {

@@ -14,6 +14,7 @@ mod groups;
 mod growth;
 mod health;
 mod key_versions;
+mod latency;
 mod levels;
 mod membership;
 mod moves;

@@ -220,7 +220,7 @@ impl ClusterNode {
     /// All groups of the coordinators that this node leads.
     pub fn leader_classic_groups(&self) -> Vec<LeaderClassicGroup> {
         let mut found = Vec::new();
-        for replica in self.registry.all().iter().filter(|replica| replica.groups().is_some()) {
+        for replica in &self.registry.coordinators() {
             let summary = replica.raft().summary();
             let coordinator = replica.local_replica().group;
             read(replica, |table| {

@@ -327,7 +327,7 @@ impl ClusterNode {
         let mut in_flight = BTreeSet::new();
         loop {
             self.sessions.drop_ended_terms(term_led);
-            for replica in self.registry.all().iter().filter(|replica| replica.groups().is_some()) {
+            for replica in &self.registry.coordinators() {
                 let summary = replica.raft().summary();
                 let coordinator = replica.local_replica().group;
                 if summary.role != Role::Leader || !summary.committed_in_term {

@@ -8,7 +8,7 @@ use node_core::ids::GroupId;
 use node_core::transactions::{Action, Command, Transaction};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster_node::ClusterNode;
+use crate::cluster_node::{ClusterNode, Replica};
 use node_raft::Role;
 use node_runtime::limits;
 
@@ -16,9 +16,14 @@ impl ClusterNode {
     pub(in crate::cluster_node) async fn maintain_transactions(self: Arc<Self>) {
         let mut due_at = BTreeMap::new();
         loop {
+            let until = Instant::now() + self.registry.scan_pause(limits::SCAN_PAUSE_PER_GROUP);
             sleep(limits::TRANSACTIONS_CHECK_INTERVAL).await;
+            while Instant::now() < until {
+                self.visit_leaders(self.registry.coordinators());
+                sleep(limits::TRANSACTIONS_CHECK_INTERVAL).await;
+            }
             let (now, known) = (Instant::now(), std::mem::take(&mut due_at));
-            for open in self.visit_leaders() {
+            for open in self.visit_leaders(self.registry.all()) {
                 let (transaction, group) = &open;
                 let next = now
                     + if transaction.id.is_some() {
@@ -41,9 +46,9 @@ impl ClusterNode {
 
     /// Returns what is open in each group that this node leads. A coordinator that has inherited
     /// transactions gets its task here, since no request may come to start it.
-    fn visit_leaders(self: &Arc<Self>) -> Vec<(Transaction, GroupId)> {
+    fn visit_leaders(self: &Arc<Self>, replicas: Vec<Arc<Replica>>) -> Vec<(Transaction, GroupId)> {
         let mut all = Vec::new();
-        for replica in self.registry.all() {
+        for replica in replicas {
             let group = replica.local_replica().group;
             let mut open = Vec::new();
             if let Some(partition) = replica.partition() {

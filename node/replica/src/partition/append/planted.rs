@@ -2,11 +2,11 @@
 
 use node_core::partition::{AppendBatch, BatchOutcome};
 use node_core::zoo::{self, Bug};
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
-use super::{AppendResult, Appended, Worker};
+use super::{AppendResult, Appended, Held, Worker};
 
-type Responders = Vec<(oneshot::Sender<AppendResult>, OwnedSemaphorePermit)>;
+type Responders = Vec<(oneshot::Sender<AppendResult>, Held)>;
 
 /// The number of records in each batch.
 pub(super) fn sizes(batches: &[AppendBatch]) -> Vec<u64> {

@@ -13,6 +13,7 @@ use super::pages::{IndexDamageError, RunWriter};
 use super::{EventIndex, State};
 use crate::partition::read::{BatchReadError, BatchReader};
 use crate::partition::{EventRules, Partition, PartitionView};
+use node_runtime::admission::Work;
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 use node_storage::{Space, WriteBatch, keys, row};
@@ -147,6 +148,7 @@ impl Indexer<'_> {
         if from >= view.high_watermark {
             return Ok(false);
         }
+        let permit = self.partition.admit(Work::Index, 0).await;
         let reader = BatchReader { disk: WorkClass::Index, ..self.partition.reader.clone() };
         let run = reader.read(from, view.high_watermark, limits::SCANNED_BYTES_AT_ONCE).await;
         let batches = run.unwrap_or_default().bytes;
@@ -154,6 +156,7 @@ impl Indexer<'_> {
         let read = move || Chunk::read(batches, &rules, start..from);
         let Chunk { postings, end, malformed, missing_schema } =
             run_blocking(WorkClass::Index, read).await;
+        drop(permit);
         if let Some(BatchReadError::Malformed { offset, reason }) = malformed {
             let topic = &self.partition.topic;
             let group = self.partition.group();
@@ -211,7 +214,9 @@ impl Indexer<'_> {
         let store = self.index.store.clone();
         let mut rows = WriteBatch::new();
         let step = move || (merge.step(&store, &mut rows), merge, rows);
+        let permit = self.partition.admit(Work::Index, 0).await;
         let (merged, merge, rows) = run_blocking(WorkClass::Index, step).await;
+        drop(permit);
         match merged.map_err(Interruption::IndexDamageError)? {
             None => {
                 self.merge = Some(merge);

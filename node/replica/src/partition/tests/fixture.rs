@@ -107,6 +107,7 @@ impl Fixture {
         });
         let activity = liveness.watch_group(raft.clone());
         let context = Arc::new(PartitionContext {
+            admission: groups.shared.admission.clone(),
             clock: host.clone(),
             linearizer: Linearizer { cluster_id, peers, liveness, metrics: metrics.clone() },
             metrics,

@@ -1,0 +1,131 @@
+//! The feedback loop: sets the share of each bulk flow from the latencies of the whole cluster.
+
+use std::time::Duration;
+
+use quipu_proto::peer::v1::LoadSignal;
+
+use super::Work;
+use super::costs::Costs;
+use super::flow::Allowance;
+use crate::limits;
+
+/// The part of a tick's appends that may exceed the aim.
+const LATE_ALLOWED: f64 = 0.01;
+/// The cut after a tick with more: this, plus half the late part, up to [`CUT_MAX`].
+const CUT_MIN: f64 = 0.04;
+const CUT_MAX: f64 = 0.2;
+/// The growth after other ticks.
+const GROWTH: f64 = 1.01;
+/// The growth after a tick whose appends all took less than half the aim.
+const FAST_GROWTH: f64 = 1.05;
+
+/// The shares that a node's flows have used lately.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Usage {
+    /// Of all bulk flows but recovery.
+    bulk: f64,
+    busiest: f64,
+    /// Of all appends, also those with a target.
+    appends: f64,
+    recovery: f64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Controller {
+    /// The most that one bulk flow may use, so the busiest are slowed first. `None`: no target.
+    share: Option<f64>,
+    usage: Usage,
+    /// The signals of all nodes, merged.
+    pub(super) cluster: LoadSignal,
+    pub(super) observes: bool,
+}
+
+impl Usage {
+    pub(super) fn add(&mut self, work: Work, has_target: bool, share: f64) {
+        if work == Work::Append {
+            self.appends += share;
+        }
+        if work == Work::Recovery {
+            self.recovery += share;
+        } else if !has_target {
+            self.bulk += share;
+            self.busiest = self.busiest.max(share);
+        }
+    }
+
+    /// Whether some work is well above its guaranteed share.
+    pub(super) fn can_yield(self) -> bool {
+        let bulk = self.bulk / limits::BULK_SHARE_MIN;
+        bulk.max((self.recovery - self.appends) / limits::RECOVERY_SHARE_MIN) > 1.5
+    }
+
+    /// The number of flows, in which a light one counts little.
+    fn flows(self) -> f64 {
+        (self.bulk / self.busiest).max(1.0)
+    }
+}
+
+/// Adds to `all` the signal of one more flow or node.
+pub(super) fn merge(all: &mut LoadSignal, more: &LoadSignal) {
+    all.target_us = all.target_us.into_iter().chain(more.target_us).min();
+    all.late = all.late.max(more.late);
+    all.slowest = all.slowest.max(more.slowest);
+    all.can_yield |= more.can_yield;
+    for topic in &more.topics {
+        if all.topics.len() < 2 && !all.topics.contains(topic) {
+            all.topics.push(*topic);
+        }
+    }
+}
+
+impl Controller {
+    pub(super) fn update(&mut self, cluster: LoadSignal, usage: Usage) {
+        let used = usage.busiest.max(usage.recovery - usage.appends);
+        // A limit far above what is used would take long to bite.
+        let most = (2.0 * used).max(4.0 * limits::BULK_SHARE_MIN);
+        let share = self.share.unwrap_or(most);
+        let next = if self.observes {
+            // Without feedback, assume that the latency is in proportion to the bulk work.
+            share + 0.1 * ((used / cluster.slowest).min(most) - share)
+        } else if cluster.late > LATE_ALLOWED {
+            // After a stall little was used, which says nothing about how much would fit.
+            let base = share.min(used.max(share * (1.0 - CUT_MIN)));
+            base * (1.0 - CUT_MAX.min(CUT_MIN + cluster.late / 2.0))
+        } else if share >= most {
+            share * (1.0 - CUT_MIN)
+        } else if cluster.slowest > 0.0 && cluster.slowest < 0.5 {
+            share * FAST_GROWTH
+        } else {
+            share * GROWTH
+        };
+        self.share = cluster.target_us.map(|_| next.max(limits::BULK_SHARE_MIN / usage.flows()));
+        (self.cluster, self.usage) = (cluster, usage);
+    }
+
+    /// `topic` is the hash of the flow's topic.
+    pub(super) fn allowance(
+        &self,
+        work: Work,
+        topic: u32,
+        has_target: bool,
+        costs: Costs,
+    ) -> Allowance {
+        let mut appending = self.cluster.topics.iter();
+        let is_shared = appending.any(|other| work != Work::Append || *other != topic);
+        let queue_max = limits::BULK_QUEUE_MAX.as_secs_f64();
+        let target =
+            self.cluster.target_us.map(|us| Duration::from_micros(us.max(1)).as_secs_f64());
+        let queue =
+            target.map_or(queue_max, |p99| queue_max.min(p99 * limits::BULK_QUEUE_OF_TARGET));
+        let (share, queue) = match work {
+            _ if has_target => (None, Some(queue_max)),
+            // A replica catches up only if it gets its entries faster than they are appended.
+            Work::Recovery => {
+                let share = |share: f64| share.max(limits::RECOVERY_SHARE_MIN) + self.usage.appends;
+                (self.share.map(share), None)
+            }
+            _ => (self.share, Some(queue / self.usage.flows())),
+        };
+        Allowance { costs, share, queue: queue.filter(|_| is_shared), is_enforced: !self.observes }
+    }
+}
