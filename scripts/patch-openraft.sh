@@ -40,7 +40,7 @@ if [ ! -d "$copy" ]; then
   [ -d "$copy" ] || mv "$draft" "$copy"
 fi
 
-config="# Written by scripts/patch-openraft.sh (make deps). Delete it to build openraft as published.
+config="# Written by scripts/patch-openraft.sh (make deps). Delete it to build the original.
 paths = ['''$copy''']
 
 [env]

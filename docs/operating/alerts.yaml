@@ -50,6 +50,13 @@ groups:
         annotations:
           summary: "one sync in a hundred on {{ $labels.instance }} takes {{ $value | humanizeDuration }}, and appends wait for it"
 
+      - alert: QuipuLatencyTargetMissed
+        expr: avg_over_time(quipu_latency_targets_missed[2m]) > 0.5
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "a topic misses its latency target on {{ $labels.instance }}; `quipu latency` says why"
+
       - alert: QuipuReplicaClosed
         expr: quipu_groups_closed > 0
         for: 5m

@@ -32,7 +32,7 @@ pub(crate) const LOGGED: [(&str, &str); 6] = [
         "read indices taken across leader changes",
     ),
     ("the voters of a group were changed", "changes of voters that went through"),
-    ("a flow is held back for a latency target", "flows held back for a target"),
+    ("a flow is held back for a target", "flows held back for a target"),
     ("taking over", "take-overs of a dead node's groups"),
     ("a vote is refused: the candidate's log is shorter", "elections with a shorter log refused"),
 ];

@@ -161,8 +161,8 @@ impl RaftServer {
         }
     }
 
-    /// Waits, before a request with entries, until the log writer has room. Waiting in the Raft core
-    /// instead would stall votes and heartbeats too.
+    /// Waits, before a request with entries, until the log writer has room. Waiting in the Raft
+    /// core instead would stall votes and heartbeats too.
     async fn wait_for_capacity(&self, request: &pb::AppendEntriesRequest) {
         if !request.entries.is_empty()
             && let Some(cluster_node) = self.bootstrap.cluster_node()

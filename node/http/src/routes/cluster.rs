@@ -141,7 +141,8 @@ pub(super) async fn traffic(session: Caller) -> Reply<Json<Traffic>> {
 
 /// Read what the latency targets have reached, and what is held back for them. The answer has the
 /// fields of gRPC's `DescribeLatencyResponse`.
-#[utoipa::path(get, path = "/v1/latency", tag = "cluster", responses((status = 200, body = Object)))]
+#[utoipa::path(get, path = "/v1/latency", tag = "cluster",
+    responses((status = 200, body = Object)))]
 pub(super) async fn latency(session: Caller) -> Reply<Json<DescribeLatencyResponse>> {
     Ok(Json(session.client.admin().latency().boxed().await?))
 }

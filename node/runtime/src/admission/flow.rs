@@ -115,7 +115,7 @@ impl Flow {
         state.window.bytes += u64::try_from(bytes).unwrap_or(0);
         if is_held && state.window.held == 0 && state.allowance.is_some_and(|it| it.share.is_some())
         {
-            tracing::debug!(work = ?self.work, self.topic, "a flow is held back for a latency target");
+            tracing::debug!(work = ?self.work, self.topic, "a flow is held back for a target");
         }
         state.window.held += u64::from(is_held);
         state.window.held_us += micros(admitted_at - asked_at);

@@ -70,8 +70,8 @@ impl Target {
         self.stages = std::array::from_fn(|stage| self.stages[stage] + stages[stage]);
     }
 
-    /// Ends a tick. Returns the part of its appends above the aim, and the slowest one as a multiple
-    /// of the aim.
+    /// Ends a tick. Returns the part of its appends above the aim, and the slowest one as a
+    /// multiple of the aim.
     pub(super) fn end_tick(&mut self, can_yield: bool) -> (f64, f64) {
         let Tick { appends, late, slowest } = std::mem::take(&mut self.tick);
         self.could_yield |= can_yield;
