@@ -102,8 +102,9 @@ bench-http: build ## the HTTP API beside gRPC, about two minutes
 	QUIPU_BIN=$(TARGET_DIR)/release bash scripts/scenes.sh --bench
 
 # The peers' software comes by the package managers that are there, into the user's cache directory.
-bench-peers: dist ## the same load on Quipu, NATS JetStream and Kafka, about half an hour
-	python3 scripts/peers $(ARGS)
+# With BINARIES=FOLDER it measures that quipu and quipud, and builds nothing.
+bench-peers: $(if $(BINARIES),,dist) ## the same load on Quipu, NATS and Kafka, over an hour
+	python3 scripts/peers $(if $(BINARIES),--quipu $(BINARIES)/quipu) $(ARGS)
 
 # With BINARIES=FOLDER it measures that quipud, and builds nothing.
 bench-transactions: $(if $(BINARIES),,dist) ## transactions on Quipu and Kafka, about five minutes

@@ -16,6 +16,7 @@ import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.concurrent.locks.LockSupport;
+import java.util.stream.Collectors;
 
 import kafka.tools.StorageTool;
 import org.apache.kafka.clients.admin.Admin;
@@ -58,7 +59,7 @@ public final class KafkaLoad {
                 String[] rest = Arrays.copyOfRange(words, 1, words.length);
                 switch (words[0]) {
                     case "format" -> format(rest);
-                    case "create" -> create(admin, topic, Integer.parseInt(words[1]));
+                    case "create" -> create(admin, topic, rest);
                     case "produce" -> produce(Integer.parseInt(words[1]), rest);
                     case "end" -> end(admin, topic);
                     case "paced" -> paced(servers, topic, Path.of(words[1]), words);
@@ -82,8 +83,8 @@ public final class KafkaLoad {
         }
     }
 
-    /** Waits for the brokers to find each other. */
-    private static void create(Admin admin, String topic, int partitions) throws Exception {
+    /** Waits for the brokers to find each other. Takes the partitions, then any NAME=VALUE. */
+    private static void create(Admin admin, String topic, String[] words) throws Exception {
         long deadline = System.nanoTime() + READY_NANOS;
         while (admin.describeCluster().nodes().get().size() < REPLICAS) {
             if (System.nanoTime() > deadline) {
@@ -91,7 +92,10 @@ public final class KafkaLoad {
             }
             Thread.sleep(100);
         }
-        admin.createTopics(List.of(new NewTopic(topic, partitions, REPLICAS))).all().get();
+        Map<String, String> settings = Arrays.stream(words).skip(1).map(word -> word.split("="))
+            .collect(Collectors.toMap(pair -> pair[0], pair -> pair[1]));
+        NewTopic created = new NewTopic(topic, Integer.parseInt(words[0]), REPLICAS);
+        admin.createTopics(List.of(created.configs(settings))).all().get();
     }
 
     /** Starts the tool in so many threads, each with a producer of its own. */
@@ -117,17 +121,23 @@ public final class KafkaLoad {
         System.out.println("end " + end);
     }
 
-    /** Sends so many records a second, and measures from when each was due. */
+    /** Sends so many records a second to the partitions in turns; latency is from when due. */
     private static void paced(String servers, String topic, Path file, String[] words)
             throws Exception {
-        long warm = System.nanoTime() + Long.parseLong(words[2]) * 1_000_000_000L;
-        long end = warm + Long.parseLong(words[3]) * 1_000_000_000L;
         long gap = 1_000_000_000L / Long.parseLong(words[4]);
         List<byte[]> values = values(file);
         List<Long> nanos = new ArrayList<>();
         List<Exception> errors = new ArrayList<>();
         // Both lists are written by the producer's one thread, which has ended after this.
         try (KafkaProducer<byte[], byte[]> producer = producer(servers)) {
+            // The schedule begins when every partition has a leader.
+            int partitions = producer.partitionsFor(topic).size();
+            for (int partition = 0; partition < partitions; partition++) {
+                producer.send(new ProducerRecord<>(topic, partition, null, values.get(0)));
+            }
+            producer.flush();
+            long warm = System.nanoTime() + Long.parseLong(words[2]) * 1_000_000_000L;
+            long end = warm + Long.parseLong(words[3]) * 1_000_000_000L;
             int number = 0;
             for (long at = System.nanoTime(); at < end; at += gap) {
                 long due = at;
@@ -135,7 +145,9 @@ public final class KafkaLoad {
                     LockSupport.parkNanos(due - System.nanoTime());
                 }
                 byte[] value = values.get(number++ % values.size());
-                producer.send(new ProducerRecord<>(topic, value), (place, error) -> {
+                ProducerRecord<byte[], byte[]> record =
+                    new ProducerRecord<>(topic, number % partitions, null, value);
+                producer.send(record, (place, error) -> {
                     if (error != null) {
                         errors.add(error);
                     } else if (due >= warm) {

@@ -1,16 +1,19 @@
-// Appends records to a stream by a schedule, which `nats bench` can't, and tells how long each took
-// from when it was due until it was acknowledged.
+// Creates streams and appends to them in turns by a schedule, which `nats bench` can't. Tells how
+// long each record took from when it was due until it was acknowledged.
 //
-// Arguments: addresses, subject, file with the value, records a second, seconds before measuring,
-// seconds of measuring.
+// Arguments: addresses, number of streams, bytes of the value, records a second, seconds before
+// measuring, seconds of measuring.
 package main
 
 import (
+	"context"
+	"crypto/rand"
 	"fmt"
 	"log"
 	"os"
 	"slices"
 	"strconv"
+	"sync"
 	"syscall"
 	"time"
 
@@ -19,47 +22,55 @@ import (
 )
 
 // More than ever wait: a publisher that is held back would be late for its schedule.
-const unansweredMax = 100_000
+const unansweredMax = 1_000_000
 
-type sent struct {
-	due    time.Time
-	answer jetstream.PubAckFuture
-}
+// An overloaded server drops records without an answer.
+const answerTimeout = 2 * time.Minute
 
 func main() {
-	value, err := os.ReadFile(os.Args[3])
+	value := make([]byte, number(os.Args[3]))
+	_, err := rand.Read(value)
 	check(err)
 	gap := time.Second / time.Duration(number(os.Args[4]))
 	connection, err := nats.Connect(os.Args[1])
 	check(err)
-	stream, err := jetstream.New(connection, jetstream.WithPublishAsyncMaxPending(unansweredMax))
+	stream, err := jetstream.New(connection, jetstream.WithPublishAsyncMaxPending(unansweredMax),
+		jetstream.WithPublishAsyncTimeout(answerTimeout))
 	check(err)
+	names := make([]string, number(os.Args[2]))
+	for index := range names {
+		names[index] = fmt.Sprint("paced-", index)
+		deadline, cancel := context.WithTimeout(context.Background(), answerTimeout)
+		// By default a stream is stored in files, and its name is its subject.
+		_, err = stream.CreateStream(deadline, jetstream.StreamConfig{Name: names[index], Replicas: 3})
+		cancel()
+		check(err)
+	}
 
 	start := time.Now()
 	warm := start.Add(time.Duration(number(os.Args[5])) * time.Second)
 	end := warm.Add(time.Duration(number(os.Args[6])) * time.Second)
-	waiting := make(chan sent, unansweredMax)
-	go func() {
-		defer close(waiting)
-		for due := start; due.Before(end); due = due.Add(gap) {
-			sleepUntil(due)
-			answer, err := stream.PublishAsync(os.Args[2], value)
-			check(err)
-			waiting <- sent{due, answer}
-		}
-	}()
-	var took []time.Duration
-	// Acknowledgements of one stream come in the order of its records.
-	for record := range waiting {
-		select {
-		case <-record.answer.Ok():
-		case err := <-record.answer.Err():
-			check(err)
-		}
-		if !record.due.Before(warm) {
-			took = append(took, time.Since(record.due))
-		}
+	took := make([]time.Duration, end.Sub(start)/gap)
+	var waiting sync.WaitGroup
+	waiting.Add(len(took))
+	for index := range took {
+		due := start.Add(time.Duration(index) * gap)
+		sleepUntil(due)
+		answer, err := stream.PublishAsync(names[index%len(names)], value)
+		check(err)
+		// Acknowledgements of different streams come in any order.
+		go func() {
+			defer waiting.Done()
+			select {
+			case <-answer.Ok():
+				took[index] = time.Since(due)
+			case err := <-answer.Err():
+				check(err)
+			}
+		}()
 	}
+	waiting.Wait()
+	took = took[warm.Sub(start)/gap:]
 	slices.Sort(took)
 	for _, part := range []struct {
 		name     string

@@ -1,6 +1,7 @@
 """Quipu beside its peers: the same workloads in one run, system by system in turns.
 
     make bench-peers ARGS="--repeat 5 --below DIR"
+    make bench-peers BINARIES=target/release ARGS="--only quipu --workload mixed"
 
 A peer that can't be had on this machine is left out, and the reason is told. docs/benchmarks.md
 says how to read the table. This file decides what runs when; each system has a file of its own.
@@ -30,7 +31,7 @@ from nats import Nats
 from processes import Failed, run
 from quipu import Quipu
 from quipu_for_kafka import QuipuForKafka
-from workload import WORKLOADS, Figures, Times, Workload
+from workload import PACE, WORKLOADS, Figures, Times, Workload
 
 # Above it something else uses the machine, and the figures say little.
 QUIET_LOAD = 0.5
@@ -53,13 +54,13 @@ def main() -> int:
     try:
         if arguments.markdown:
             report.check_file(arguments.markdown)
-        systems = [Quipu(arguments.quipu)]
+        systems = [Quipu(arguments.quipu)] if Quipu.name in arguments.systems else []
     except Failed as reason:
         tell(f"error: {reason}")
         return 2
     notes = []
     for name, peer in PEERS.items():
-        if not chosen(name, arguments.system):
+        if name not in arguments.systems:
             continue
         try:
             systems.append(peer(arguments.quipu))
@@ -67,6 +68,8 @@ def main() -> int:
             tell(f"{name} is left out: {reason}")
             # The lines behind the first are an installer's, with paths of this machine.
             notes.append(f"{name} is left out: {str(reason).splitlines()[0]}.")
+    if not systems:
+        return 1
 
     heading = describe(arguments)
     results, is_whole = measure(systems, arguments)
@@ -99,13 +102,25 @@ def parse() -> argparse.Namespace:
         help="records there are to be read [%(default)s]",
     )
     add("--system", action="append", help="only systems with this in their name, beside Quipu")
+    add("--only", metavar="SYSTEM", help="only the first system whose name begins with this")
+    add("--set-target", action="store_true", help="also the mixed load with Quipu's latency.p99")
     add("--workload", action="append", help="only workloads with this in their name")
     add("--below", type=Path, help="folder on the disk that shall be measured [temporary files]")
     add("--markdown", type=Path, metavar="FILE", help="write the page into this file too")
     add("--json", type=Path, metavar="FILE", help="write the figures of each round")
     target = Path(os.environ.get("CARGO_TARGET_DIR") or "target")
     add("--quipu", type=Path, default=target / "dist/quipu", help="the binary [%(default)s]")
-    return parser.parse_args()
+    arguments = parser.parse_args()
+    names = [Quipu.name, *(name for name in PEERS if chosen(name, arguments.system))]
+    only = [name for name in names if name.lower().startswith((arguments.only or "").lower())]
+    arguments.systems = only[:1] if arguments.only else names
+    offered = [one for one in WORKLOADS if arguments.set_target or one.kind != "targeted"]
+    arguments.workloads = [one for one in offered if chosen(one.name, arguments.workload)]
+    if not arguments.systems:
+        parser.error(f"the systems are: {'; '.join(names)}")
+    if not arguments.workloads:
+        parser.error(f"the workloads are: {'; '.join(one.name for one in offered)}")
+    return arguments
 
 
 def bounded(least: int, greatest: int) -> Callable[[str], int]:
@@ -131,9 +146,7 @@ def measure(systems: list, arguments: argparse.Namespace) -> tuple[report.Result
     is_whole = True
     for turn in range(arguments.repeat):
         first = turn % len(systems)
-        for workload in WORKLOADS:
-            if not chosen(workload.name, arguments.workload):
-                continue
+        for workload in arguments.workloads:
             for system in systems[first:] + systems[:first]:
                 if workload.kind in getattr(system, "leaves_out", ()):
                     continue
@@ -168,9 +181,11 @@ def describe(arguments: argparse.Namespace) -> str:
     load = os.getloadavg()[0]
     quiet = "The machine was quiet" if load < QUIET_LOAD else "**The machine was not quiet**"
     return (
-        f"{datetime.date.today()}, Quipu of commit `{commit}`, profile `dist`. "
+        f"{datetime.date.today()}, Quipu of commit `{commit}`, "
+        f"binaries of `{arguments.quipu.resolve().parent.name}`. "
         f"Medians of {arguments.repeat} rounds: {arguments.seconds} s of each workload "
-        f"({paced * arguments.seconds} s at a fixed rate) after a warm-up of {arguments.warmup} s. "
+        f"({paced * arguments.seconds} s at {PACE:,} records/s) "
+        f"after a warm-up of {arguments.warmup} s. "
         f"{os.cpu_count()} processors ({models[0] if models else platform.machine()}), "
         f"{memory:.0f} GiB of memory, Linux {platform.release().partition('-')[0]}. "
         f"{quiet}: load average {load:.1f} before the run."

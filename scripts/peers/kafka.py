@@ -17,8 +17,9 @@ from pathlib import Path
 from processes import RUN_SECONDS_MAX, SERVERS, Failed, Servers
 from processes import free_ports, last_lines, run
 from software import fetch_jars, installed, need
-from workload import PACE, PRODUCERS, REPLICAS, Figures, Times, Workload
-from workload import measure_appends, measure_reads, percentiles
+from workload import PRODUCERS, REPLICAS, SMALL_BYTES, SMALL_PACE, TARGET_MS
+from workload import Figures, Times, Workload
+from workload import measure_appends, measure_mixed, measure_reads, percentiles
 
 VERSION = "4.4.0"
 # Prints the errors of brokers and tools; Kafka itself brings no binding for its logs.
@@ -81,9 +82,11 @@ class Brokers:
     def run(self, workload: Workload, times: Times, folder: Path) -> Figures:
         times = replace(times, warmup=max(times.warmup, WARMUP_SECONDS_MIN))
         with self.running(folder, workload.record_bytes) as (servers, tools):
-            tools.ask("create", 1)
+            if workload.kind in ("mixed", "targeted"):
+                return mixed(servers, tools, workload, times)
+            tools.ask("create", workload.partitions)
             if workload.kind == "paced":
-                return tools.latencies("paced", times, PACE)
+                return tools.latencies("paced", times, workload.rate)
             if workload.kind == "read":
                 tools.produce(times.records)
                 tools.wait_for(times.records)
@@ -111,6 +114,7 @@ class Kafka(Brokers):
 
     # The same client on both sides.
     beside = "Quipu, Kafka's clients"
+    leaves_out = (*Brokers.leaves_out, "targeted")
 
     def __init__(self, synced: bool):
         self._synced = synced
@@ -140,6 +144,23 @@ class Kafka(Brokers):
             servers.start([*self._java, *JVM_FLAGS, "kafka.Kafka", config])
 
 
+def mixed(servers: Servers, bulk: Tools, workload: Workload, times: Times) -> Figures:
+    """The small appends have a JVM of their own, away from the bulk producers' garbage."""
+    with bulk.for_topic("small", SMALL_BYTES) as small:
+        # As in `quipu bench mixed`.
+        bulk.ask("create", 1, f"retention.bytes={2**30}")
+        bulk.produce(times.records_max())
+
+        def latencies() -> Figures:
+            target = [f"latency.p99={TARGET_MS}ms"] if workload.kind == "targeted" else []
+            small.ask("create", 1, *target)
+            return small.latencies("paced", times, SMALL_PACE)
+
+        return measure_mixed(
+            lambda: measure_appends(servers, bulk.count, workload, times), latencies
+        )
+
+
 def random_values(size: int) -> list[str]:
     """The tools take only text. Seeded, so that two runs append the same."""
     letters = string.ascii_letters + string.digits + "+/"
@@ -150,14 +171,16 @@ def random_values(size: int) -> list[str]:
 class Tools:
     """A JVM with KafkaLoad.java, which takes one command after the other."""
 
-    def __init__(self, java: list, addresses: str, values: Path):
+    def __init__(self, java: list, addresses: str, values: Path, topic: str = TOPIC):
+        self._java = java
+        self._topic = topic
         self._server = ["--bootstrap-server", addresses]
         self._values = values
-        self._log = values.with_name("tools.log")
+        self._log = values.with_name(f"tools-{topic}.log")
         source = Path(__file__).with_name("KafkaLoad.java")
         with open(self._log, "wb") as log:
             self._process = subprocess.Popen(
-                [str(word) for word in [*java, source, addresses, TOPIC]],
+                [str(word) for word in [*java, source, addresses, topic]],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
@@ -171,10 +194,16 @@ class Tools:
         self._process.kill()
         self._process.wait()
 
+    def for_topic(self, topic: str, record_bytes: int) -> Tools:
+        """Another JVM for the same servers."""
+        values = self._values.with_name(f"values-{topic}")
+        values.write_text("\n".join(random_values(record_bytes)))
+        return Tools(self._java, self._server[1], values, topic)
+
     def produce(self, records: int) -> None:
         """Begins with it."""
         each = -(-records // PRODUCERS)
-        load = ["--topic", TOPIC, "--num-records", each, "--throughput", -1]
+        load = ["--topic", self._topic, "--num-records", each, "--throughput", -1]
         # Nobody reads what they say meanwhile.
         load += ["--payload-file", self._values, "--reporting-interval", 86_400_000]
         settings = ["--command-property", "acks=all", "batch.size=262144"]
@@ -201,7 +230,7 @@ class Tools:
 
     def read(self, records: int) -> float:
         """The seconds it took, without joining a group."""
-        load = ["--topic", TOPIC, "--num-records", records, "--hide-header"]
+        load = ["--topic", self._topic, "--num-records", records, "--hide-header"]
         output = self.ask("consume", *self._server, *load)
         # Of ten columns the fifth is the number of records, the eighth the milliseconds.
         columns = output.strip().splitlines()[-1].split(", ")

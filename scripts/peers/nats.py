@@ -12,8 +12,8 @@ from pathlib import Path
 
 from processes import SERVERS, Failed, Servers, free_ports, last_lines, run, running
 from software import installed, need
-from workload import PACE, PRODUCERS, REPLICAS, Figures, Times, Workload
-from workload import measure_appends, measure_reads, percentiles
+from workload import PRODUCERS, REPLICAS, SMALL_BYTES, SMALL_PACE, Figures, Times, Workload
+from workload import measure_appends, measure_mixed, measure_reads, percentiles
 
 SERVER_VERSION = "2.15.1"
 TOOL_VERSION = "0.5.0"
@@ -48,6 +48,7 @@ cluster {{
 
 class Nats:
     name = "NATS JetStream"
+    leaves_out = ("targeted",)
     about = (
         f"version {SERVER_VERSION}, one stream on file storage with {REPLICAS} replicas, "
         "`sync_interval: always`. "
@@ -71,9 +72,16 @@ class Nats:
             addresses = self._start(servers)
             tool = Tool(self._tool, addresses, payload)
             tool.create_stream()
-            if workload.kind == "paced":
-                load = [STREAM, payload, PACE, times.warmup, times.seconds]
+
+            def paced(record_bytes: int, rate: int) -> Figures:
+                load = [workload.partitions, record_bytes, rate, times.warmup, times.seconds]
                 return percentiles(run([self._paced, addresses, *load]))
+
+            def appends() -> Figures:
+                return measure_appends(servers, tool.count, workload, times)
+
+            if workload.kind == "paced":
+                return paced(workload.record_bytes, workload.rate)
             if workload.kind == "latency":
                 return tool.latencies(times)
             if workload.kind == "read":
@@ -81,7 +89,9 @@ class Nats:
                 return measure_reads(servers, lambda: tool.read(times.records), times)
             load = tool.publish("async", PRODUCERS, times.records_max())
             with running(load, folder / "load.log"):
-                return measure_appends(servers, tool.count, workload, times)
+                if workload.kind == "mixed":
+                    return measure_mixed(appends, lambda: paced(SMALL_BYTES, SMALL_PACE))
+                return appends()
 
     def _start(self, servers: Servers) -> str:
         """Starts them and returns their addresses."""

@@ -6,7 +6,7 @@ import json
 from pathlib import Path
 
 from processes import run
-from workload import PACE, PRODUCERS, REPLICAS, Figures, Times, Workload
+from workload import PRODUCERS, REPLICAS, SMALL_PACE, TARGET_MS, Figures, Times, Workload
 
 # The deepest pipeline that a producer may have.
 SINGLE = ["--batch-records", 1, "--linger-ms", 0, "--in-flight", 32]
@@ -25,15 +25,37 @@ class Quipu:
         self._bench = [binary, "bench"]
 
     def run(self, workload: Workload, times: Times, folder: Path) -> Figures:
+        if workload.kind in ("mixed", "targeted"):
+            return self._mixed(workload, times, folder)
+        paced = ["append", "--rate", workload.rate, "--linger-ms", 0]
+        if workload.partitions > 1:
+            # One producer, as the peers have, with the buffer of Kafka's.
+            paced += ["--partitions", workload.partitions, "--round-robin"]
+            paced += ["--producers", 1, "--buffer-bytes", "32MiB"]
         appends = ["append", "--producers", PRODUCERS]
         command = {
             "append": appends,
             "single": [*appends, *SINGLE],
-            "paced": ["append", "--rate", PACE, "--linger-ms", 0],
+            "paced": paced,
             "latency": ["latency"],
             "read": ["read", "--mode", "scan", "--records", times.records],
         }[workload.kind]
+        return self._figures([*command, "--record-bytes", workload.record_bytes], times, folder)
+
+    def _mixed(self, workload: Workload, times: Times, folder: Path) -> Figures:
+        command = ["mixed", "--beside", "producer", "--producers", PRODUCERS, "--rate", SMALL_PACE]
+        if workload.kind == "targeted":
+            command += ["--set-target", "--target-ms", TARGET_MS]
+        found = self._figures([*command, "--alone-seconds", times.seconds], times, folder)
+        return {
+            "p50_ms": found["producer_p50_ms"],
+            "p99_ms": found["producer_p99_ms"],
+            "bulk_records_per_s": found["producer_bytes_per_s"] / workload.record_bytes,
+            "bulk_ratio": found["producer_ratio"],
+        }
+
+    def _figures(self, command: list, times: Times, folder: Path) -> Figures:
         span = ["--warmup", times.warmup, "--seconds", times.seconds]
-        flags = ["--record-bytes", workload.record_bytes, "--below", folder, "--output", "json"]
+        flags = ["--below", folder, "--output", "json"]
         report = json.loads(run([*self._bench, *command, *span, *flags]))
         return {key: spread and spread["median"] for key, spread in report["figures"].items()}

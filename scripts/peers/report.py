@@ -12,12 +12,15 @@ BEGIN = "<!-- written by make bench-peers: begin -->"
 END = "<!-- written by make bench-peers: end -->"
 
 COSTS = ["server_cpu_s_per_million", "rss_bytes_max"]
+MIXED = ["p50_ms", "p99_ms", "bulk_records_per_s", "bulk_ratio"]
 ROWS = {
     "append": ["records_per_s", *COSTS, "disk_bytes_per_byte_and_replica"],
     "single": ["records_per_s", *COSTS, "disk_bytes_per_byte_and_replica"],
     "paced": ["p50_ms", "p99_ms", "p999_ms"],
     "latency": ["p50_ms", "p99_ms"],
     "read": ["records_per_s", *COSTS],
+    "mixed": MIXED,
+    "targeted": MIXED,
 }
 LABELS = {
     "records_per_s": "records/s",
@@ -27,6 +30,8 @@ LABELS = {
     "p50_ms": "p50, ms",
     "p99_ms": "p99, ms",
     "p999_ms": "p99.9, ms",
+    "bulk_records_per_s": "bulk producers, records/s",
+    "bulk_ratio": "the same, over their rate alone",
 }
 
 UNFAIR = [
@@ -34,6 +39,9 @@ UNFAIR = [
     "append hundreds at once.",
     "Unbatched, a producer has up to 500 records in flight with NATS, 32 with Quipu. Kafka's has "
     "only 5, and is left out.",
+    "NATS has no partitions: it gets as many streams.",
+    "The mixed load is 500 records of 100 B a second beside the first workload on another topic. "
+    "That runs alone first, so a JVM that is still warming up gets too high a ratio.",
     "Kafka's documentation advises against syncing each append. Without it, Kafka can "
     "lose acknowledged records when all servers lose power.",
     "Kafka's servers have a heap of 1 GB, the default of its start script.",

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import time
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from typing import Callable
 
@@ -19,6 +20,11 @@ REPLICAS = 3
 # Records a second of a load that keeps to a schedule.
 PACE = 2_000
 
+# Beside the bulk producers: small records a second, their size, and Quipu's target for their p99.
+SMALL_PACE = 500
+SMALL_BYTES = 100
+TARGET_MS = 20
+
 # Bound of a load that is ended when it was measured: more than any disk takes.
 RECORDS_PER_S_MAX = 10_000_000
 
@@ -26,14 +32,17 @@ RECORDS_PER_S_MAX = 10_000_000
 @dataclass(frozen=True)
 class Workload:
     """The kind is `append` (batches as the client forms them), `single` (each record its own
-    append), `paced` (each its own append, by a schedule), `latency` (one record in flight) or
-    `read` (one reader, from the start). `spans` is how many times as long as the others it is
-    measured."""
+    append), `paced` (each its own append, by a schedule), `latency` (one record in flight),
+    `read` (one reader, from the start), `mixed` (`paced` on one topic beside `append` on another)
+    or `targeted` (`mixed` with Quipu's `latency.p99`). `spans` is how many times as long as the
+    others it is measured. `paced` sends each record to the next of its partitions."""
 
     name: str
     kind: str
     record_bytes: int
     spans: int = 1
+    rate: int = PACE
+    partitions: int = 1
 
 
 WORKLOADS = [
@@ -45,6 +54,10 @@ WORKLOADS = [
     Workload(f"100 B, fixed rate of {PACE:,} records/s", "paced", 100, spans=5),
     Workload("100 B, one record in flight", "latency", 100),
     Workload("100 B, one reader from the start", "read", 100),
+    Workload("5,000 records/s, 10 partitions", "paced", 100, rate=5_000, partitions=10),
+    Workload("5,000 records/s, 1,000 partitions", "paced", 100, rate=5_000, partitions=1_000),
+    Workload("mixed load, no target", "mixed", 1024),
+    Workload(f"mixed load, target of {TARGET_MS} ms", "targeted", 1024),
 ]
 
 
@@ -91,6 +104,16 @@ def measure_appends(
         "rss_bytes_max": after.rss_bytes_max,
         "disk_bytes_per_byte_and_replica": written / replicated,
     }
+
+
+def measure_mixed(bulk: Callable[[], Figures], small: Callable[[], Figures]) -> Figures:
+    """`bulk` measures producers that already run; `small` appends beside them for as long."""
+    alone = bulk()["records_per_s"]
+    with ThreadPoolExecutor() as threads:
+        measuring = threads.submit(bulk)
+        latencies = small()
+    beside = measuring.result()["records_per_s"]
+    return {**latencies, "bulk_records_per_s": beside, "bulk_ratio": beside / alone}
 
 
 def measure_reads(servers: Servers, read: Callable[[], float], times: Times) -> Figures:
