@@ -19,6 +19,7 @@ mod left_out;
 mod local;
 mod login;
 mod output;
+mod plan;
 mod reconfigure;
 mod upgrade;
 

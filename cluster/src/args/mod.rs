@@ -179,6 +179,8 @@ pub(crate) enum Command {
     /// Measure a cluster or its disk
     #[command(subcommand, after_long_help = crate::bench::figure::list())]
     Bench(BenchCommand),
+    /// Size a cluster for a load, from a measurement of this machine
+    Plan(crate::plan::PlanArgs),
     Demo(DemoArgs),
     /// Print completions for a shell
     Completions {

@@ -4,18 +4,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use quipu_client::{Client, ProduceRecord, Producer, ProducerConfig};
+use quipu_client::{Client, ConsumerConfig, ProduceRecord, Producer, ProducerConfig, StartAt};
 use serde_json::json;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::chunk::Completion;
 use super::load::{Amount, Load, producer_config};
-use super::measure_cost;
 use super::meter::{Meter, Window};
 use super::payload::Payload;
+use super::read::{join_readers, scan_repeatedly};
 use super::report::{Report, Run};
 use super::target::Target;
 use super::topic::BenchTopic;
+use super::{figure, measure_cost};
 use crate::args::{AppendBenchArgs, GlobalArgs, LatencyBenchArgs, PayloadArg, TimeArgs, ValueArgs};
 use crate::output::live::progress;
 
@@ -45,6 +47,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &AppendBenchArgs) -> anyhow::
         "buffer_bytes": config.buffer_bytes,
         "compression": config.compression.to_string(),
         "rate": args.rate,
+        "readers": args.readers,
         "round_robin": args.round_robin,
         "warmup_s": args.time.warmup,
         "seconds": args.time.seconds,
@@ -52,7 +55,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &AppendBenchArgs) -> anyhow::
     Report { bench: "append", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
-async fn run_once(
+pub(super) async fn run_once(
     target: &Target,
     args: &AppendBenchArgs,
     payload: &Payload,
@@ -64,7 +67,20 @@ async fn run_once(
     }
     let topic = BenchTopic::open(&clients[0], &args.topic).await?;
     let described = topic.wait_for_leaders(&clients[0]).await?;
+    let mut consumers = Vec::new();
+    for _ in 0..args.readers {
+        let mut consumer = target.client().await?.consumer(ConsumerConfig::default())?;
+        let ends = described
+            .partitions
+            .iter()
+            .map(|one| (topic.name.clone(), one.partition, StartAt::Latest));
+        consumer.assign(ends.collect()).await?;
+        consumers.push(consumer);
+    }
     let window = window(args.time);
+    let read = Arc::new(Mutex::new(Meter::new(window)));
+    let follow = |consumer| scan_repeatedly(consumer, u64::MAX, Arc::clone(&read));
+    let readers: JoinSet<_> = consumers.into_iter().map(follow).collect();
     let meter = Arc::new(Mutex::new(Meter::new(window)));
     let load = Load {
         topic: topic.name.clone(),
@@ -79,6 +95,10 @@ async fn run_once(
     let ((), cost) = tokio::try_join!(load.run(&clients, &meter), measure_cost(target, window))?;
     let mut run = Run::default();
     run.set_meter(&mut meter.lock());
+    join_readers(readers).await?;
+    if args.readers > 0 {
+        run.set(figure::READ_RECORDS_PER_S, rate(&read.lock()));
+    }
     let per_s = rate(&meter.lock());
     run.set_cost(&cost, per_s);
     run.set_disk(&cost, args.topic.replicas);

@@ -37,7 +37,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &DiskBenchArgs) -> anyhow::Re
     Report { bench: "disk", settings, runs }.finish(global, args.svg.as_deref())
 }
 
-fn measure(folder: &Path, syncs: u32, bytes: u32) -> anyhow::Result<Run> {
+pub(super) fn measure(folder: &Path, syncs: u32, bytes: u32) -> anyhow::Result<Run> {
     // An unnamed file disappears with the process, however that exits.
     let mut file = tempfile::tempfile_in(folder)
         .with_context(|| format!("can't make a file in {}", folder.display()))?;

@@ -22,6 +22,7 @@ figures! {
     RECORDS_PER_S "records_per_s" "records/s"
     BYTES_PER_S "bytes_per_s" "bytes of values/s"
     READS_PER_S "reads_per_s" "reads/s"
+    READ_RECORDS_PER_S "read_records_per_s" "records/s read, all readers"
     P50_MS "p50_ms" "p50, ms"
     P90_MS "p90_ms" "p90, ms"
     P99_MS "p99_ms" "p99, ms"

@@ -6,10 +6,12 @@
 //! - `meter`: throughput and latency; `sample`: resource use;
 //! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`, `keys`,
 //!   `aggregates`, `conditional`, `mixed`: the benchmarks;
+//! - `calibration`: the measurement of `quipu plan`;
 //! - `figure`, `report`, `plot`: output.
 
 mod aggregates;
 mod append;
+pub(crate) mod calibration;
 mod chunk;
 mod conditional;
 mod disk;
@@ -37,6 +39,7 @@ use tokio::time::sleep_until;
 
 use self::meter::Window;
 pub(crate) use self::mixed::args::MixedBenchArgs;
+pub(crate) use self::report::number;
 use self::sample::{Cost, Sample};
 use self::target::Target;
 use crate::args::{BenchCommand, GlobalArgs};

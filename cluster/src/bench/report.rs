@@ -278,7 +278,7 @@ fn rounded(value: f64) -> Value {
 }
 
 /// Formats a value with fewer decimals the larger it is.
-fn number(value: f64) -> String {
+pub(crate) fn number(value: f64) -> String {
     if value >= 1_000.0 {
         // `{:.0}` prints neither a fraction nor an exponent, so the text parses as an integer.
         return format!("{value:.0}").parse().map_or_else(|_| format!("{value:.0}"), grouped);

@@ -72,6 +72,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Context(command) => Box::pin(context::run(&global, command)).await,
         Command::Certificate(args) => access::certificate(&global, args),
         Command::Bench(command) => Box::pin(bench::run(&global, command)).await,
+        Command::Plan(args) => Box::pin(crate::plan::run(&global, args)).await,
         Command::Demo(args) => Box::pin(demo::run(&global, args)).await,
         Command::Completions { shell } => completions::run(shell),
         Command::Man { folder } => man::run(&folder),

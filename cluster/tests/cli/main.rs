@@ -12,4 +12,5 @@ mod files;
 mod keys;
 mod local;
 mod pages;
+mod plan;
 mod security;

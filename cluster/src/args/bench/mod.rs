@@ -157,6 +157,10 @@ pub(crate) struct AppendBenchArgs {
     /// Send each record to the next partition, as keys spread them [default: each batch]
     #[arg(long, help_heading = "The load")]
     pub(crate) round_robin: bool,
+    /// Number of readers that follow all partitions meanwhile
+    #[arg(long, value_name = "N", default_value_t = 0,
+        value_parser = clap::value_parser!(u16).range(..=1_024), help_heading = "The load")]
+    pub(crate) readers: u16,
     #[command(flatten)]
     pub(crate) time: TimeArgs,
     #[command(flatten)]
