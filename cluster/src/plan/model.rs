@@ -16,7 +16,7 @@ const YEAR_DAYS: f64 = 365.0;
 /// Memory of a node under load, of an idle replica, and of one that takes appends.
 const NODE_MEMORY_MIB: f64 = 250.0;
 const IDLE_REPLICA_KIB: f64 = 50.0;
-const ACTIVE_REPLICA_KIB: f64 = 1_300.0;
+const ACTIVE_REPLICA_KIB: f64 = 128.0;
 /// A replica counts as active for this long after an append.
 const ACTIVE_S: f64 = 10.0;
 

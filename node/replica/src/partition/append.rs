@@ -250,8 +250,11 @@ impl Worker {
         loop {
             let is_waiting = !pending.is_empty();
             let may_propose = is_waiting && in_flight.len() < limits::ENTRIES_IN_FLIGHT_MAX;
-            let waits_until =
-                if in_flight.is_empty() { None } else { pending.waits_until(proposed_at) };
+            let waits_until = if in_flight.is_empty() {
+                None
+            } else {
+                pending.waits_until(proposed_at, raft.tasks().is_urgent())
+            };
             tokio::select! {
                 biased;
                 Some(()) = in_flight.next(), if !in_flight.is_empty() => {}

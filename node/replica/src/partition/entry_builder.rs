@@ -54,9 +54,11 @@ impl<W> EntryBuilder<W> {
 
     /// How long this entry may wait for earlier ones, the last of which was proposed at
     /// `proposed_at`. `None` if it should not wait.
-    pub(super) fn waits_until(&self, proposed_at: Instant) -> Option<Instant> {
+    pub(super) fn waits_until(&self, proposed_at: Instant, is_urgent: bool) -> Option<Instant> {
         let is_small = self.bytes < limits::ENTRY_BYTES_SMALL && !self.is_full();
-        is_small.then(|| proposed_at + limits::SMALL_ENTRY_LINGER)
+        let linger =
+            if is_urgent { limits::URGENT_ENTRY_LINGER } else { limits::SMALL_ENTRY_LINGER };
+        is_small.then(|| proposed_at + linger)
     }
 
     /// Removes and returns the appends of one entry.
@@ -97,8 +99,9 @@ mod tests {
         let mut pending = EntryBuilder::default();
         pending.push((), 100);
         let until = proposed_at + limits::SMALL_ENTRY_LINGER;
-        assert_eq!(pending.waits_until(proposed_at), Some(until));
+        assert_eq!(pending.waits_until(proposed_at, false), Some(until));
+        assert!(pending.waits_until(proposed_at, true) < Some(until));
         pending.push((), limits::ENTRY_BYTES_SMALL);
-        assert_eq!(pending.waits_until(proposed_at), None);
+        assert_eq!(pending.waits_until(proposed_at, false), None);
     }
 }

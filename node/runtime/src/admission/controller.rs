@@ -53,12 +53,6 @@ impl Usage {
         }
     }
 
-    /// Whether some work is well above its guaranteed share.
-    pub(super) fn can_yield(self) -> bool {
-        let bulk = self.bulk / limits::BULK_SHARE_MIN;
-        bulk.max((self.recovery - self.appends) / limits::RECOVERY_SHARE_MIN) > 1.5
-    }
-
     /// The number of flows, in which a light one counts little.
     fn flows(self) -> f64 {
         (self.bulk / self.busiest).max(1.0)
@@ -79,6 +73,14 @@ pub(super) fn merge(all: &mut LoadSignal, more: &LoadSignal) {
 }
 
 impl Controller {
+    /// Whether some work is well above its guaranteed share. At the lowest limit, single large
+    /// requests only make it seem so.
+    pub(super) fn can_yield(&self, usage: Usage) -> bool {
+        let limit = self.share.filter(|_| !self.observes).unwrap_or(f64::INFINITY);
+        let bulk = usage.bulk.min(limit * usage.flows()) / limits::BULK_SHARE_MIN;
+        bulk.max((usage.recovery - usage.appends).min(limit) / limits::RECOVERY_SHARE_MIN) > 1.5
+    }
+
     pub(super) fn update(&mut self, cluster: LoadSignal, usage: Usage) {
         let used = usage.busiest.max(usage.recovery - usage.appends);
         // A limit far above what is used would take long to bite.

@@ -98,7 +98,8 @@ impl CostModel {
         let measured = small_seconds + large_seconds;
         self.error.add((predicted - measured).abs(), measured);
 
-        self.sync.add(small_seconds, small);
+        // Each tick weighs the same, or the many syncs of a fast disk would outweigh a slow one.
+        self.sync.add(small_seconds / small, small.min(1.0));
         let for_bytes = large_seconds - large * self.costs().sync;
         self.per_byte.add(for_bytes.max(large_seconds * BYTES_PART_MIN), bytes);
         // A follower has writes without appends, and a leader combines appends into one write.

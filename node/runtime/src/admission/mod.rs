@@ -179,7 +179,7 @@ impl State {
             }
             true
         });
-        own.can_yield = usage.can_yield();
+        own.can_yield = self.controller.can_yield(usage);
         (own, usage, appends)
     }
 

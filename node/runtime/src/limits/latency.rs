@@ -8,7 +8,9 @@ pub const ADMISSION_TICK: Duration = Duration::from_millis(100);
 /// The interval that `quipu latency` reports. A topic that is idle for one counts as inactive.
 pub const LATENCY_WINDOW: Duration = Duration::from_secs(10);
 /// The part of a target that a node aims at; the rest is for the client and the connection.
-pub const LATENCY_AIM: f64 = 0.8;
+pub const LATENCY_AIM: f64 = 0.7;
+/// The longest that a small entry of a topic with a target waits for earlier ones.
+pub const URGENT_ENTRY_LINGER: Duration = Duration::from_millis(2);
 /// Work in flight of all bulk flows of a node, as a part of the lowest target.
 pub const BULK_QUEUE_OF_TARGET: f64 = 0.1;
 /// The same without a target, while more than one topic is active.

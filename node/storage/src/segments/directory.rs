@@ -9,6 +9,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -33,6 +34,8 @@ static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 
 /// Blocks are preallocated in steps of this size, so that an idle node takes little space.
 const RESERVE_BYTES: u64 = 2 << 20;
+
+const FREED_BYTES_AT_ONCE: u64 = 4 << 20;
 
 /// After this many consecutive syncs below `SMALL_SYNC_BYTES`, the next `ZEROED_BYTES` are zeroed.
 const SMALL_SYNCS_MIN: u32 = 16;
@@ -230,7 +233,10 @@ impl Files for Directory {
 
     fn remove(&self, segment: Segment) -> Result<(), StorageError> {
         let path = self.path_of(segment);
+        let file = OpenOptions::new().write(true).open(&path);
         fs::remove_file(&path).map_err(|error| io_error("deleting", &path, error))?;
+        // After an error, closing the file frees the rest.
+        drop(file.and_then(|file| free_in_steps(&file)));
         self.close(segment);
         Ok(())
     }
@@ -255,6 +261,20 @@ impl Files for Directory {
     fn read_marker(&self) -> Option<Bytes> {
         File::open(self.path.join(MARKER_FILE)).and_then(|file| read_at(&file, 0..PAGE_BYTES)).ok()
     }
+}
+
+/// Frees the blocks of a deleted file, and leaves the disk to syncs two thirds of the time. A file
+/// system mounted with `discard` would otherwise stall them for the whole file, 10 ms or more.
+fn free_in_steps(file: &File) -> io::Result<()> {
+    let metadata = file.metadata()?;
+    // The blocks still belong to a copy by hard links.
+    let steps = if metadata.nlink() > 0 { 0 } else { metadata.len() / FREED_BYTES_AT_ONCE };
+    for step in (1..steps).rev() {
+        let began = tokio::time::Instant::now();
+        file.set_len(step * FREED_BYTES_AT_ONCE)?;
+        std::thread::sleep(began.elapsed() * 2);
+    }
+    Ok(())
 }
 
 impl ActiveFile {
