@@ -23,6 +23,8 @@ use crate::output::live::progress;
 
 /// A partition that has taken no append this long after the kill counts as not recovered.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most that one topic can have; more partitions are spread over several.
+const TOPIC_PARTITIONS: u32 = 4_096;
 
 pub(super) async fn run(global: &GlobalArgs, args: &IdleBenchArgs) -> anyhow::Result<()> {
     if args.kill && args.replicas == 1 {
@@ -57,8 +59,13 @@ async fn run_once(target: &mut Target, args: &IdleBenchArgs) -> anyhow::Result<R
     let empty = measure_cost(target, window()).await?;
     bar.set_message("creating partitions");
     let begun = Instant::now();
-    let topic = BenchTopic::create(&client, args.partitions, args.replicas).await?;
-    topic.wait_for_leaders(&client).await?;
+    let mut topics = Vec::new();
+    for number in 0..args.partitions.div_ceil(TOPIC_PARTITIONS) {
+        let partitions = TOPIC_PARTITIONS.min(args.partitions - number * TOPIC_PARTITIONS);
+        let topic = BenchTopic::create(&client, partitions, args.replicas).await?;
+        topic.wait_for_leaders(&client).await?;
+        topics.push(topic);
+    }
     let created = begun.elapsed();
     bar.set_message("looking at the nodes with idle partitions");
     sleep(settle).await;
@@ -72,7 +79,8 @@ async fn run_once(target: &mut Target, args: &IdleBenchArgs) -> anyhow::Result<R
     run.set_nodes(&idle);
     bar.set_message("waking partitions");
     let mut latencies = Latencies::new();
-    for partition in 0..args.wake.min(args.partitions) {
+    let all = topics.iter().flat_map(|topic| (0..TOPIC_PARTITIONS).map(move |it| (topic, it)));
+    for (_, (topic, partition)) in (0..args.wake.min(args.partitions)).zip(all) {
         let at = Instant::now();
         let record = vec![AppendRecord::new("wake")];
         match client.append(&topic.name, partition, record, AppendOptions::default()).await {
@@ -83,10 +91,12 @@ async fn run_once(target: &mut Target, args: &IdleBenchArgs) -> anyhow::Result<R
     run.set_latencies(&latencies);
     if args.kill {
         bar.set_message("killing a node");
-        recover(target, &client, &topic, &mut run).await?;
+        recover(target, &client, &topics, &mut run).await?;
     }
     bar.finish_and_clear();
-    topic.end(&client, target).await.context("after the bench")?;
+    for topic in topics {
+        topic.end(&client, target).await.context("after the bench")?;
+    }
     Ok(run)
 }
 
@@ -94,11 +104,16 @@ async fn run_once(target: &mut Target, args: &IdleBenchArgs) -> anyhow::Result<R
 async fn recover(
     target: &mut Target,
     client: &Client,
-    topic: &BenchTopic,
+    topics: &[BenchTopic],
     run: &mut Run,
 ) -> anyhow::Result<()> {
-    let partitions = topic.wait_for_leaders(client).await?.partitions;
-    let led = |node_id: &u64| partitions.iter().filter(|one| one.leader == Some(*node_id)).count();
+    let mut partitions = Vec::new();
+    for topic in topics {
+        let described = topic.wait_for_leaders(client).await?.partitions;
+        partitions.extend(described.into_iter().map(|one| (topic, one)));
+    }
+    let led =
+        |node_id: &u64| partitions.iter().filter(|(_, one)| one.leader == Some(*node_id)).count();
     let victim = target.nodes().iter().map(|node| node.node_id).max_by_key(led);
     let victim = victim.context("the cluster has no nodes")?;
     let config = ProducerConfig { delivery_timeout: RECOVERY_TIMEOUT, ..ProducerConfig::default() };
@@ -107,7 +122,7 @@ async fn recover(
     let killed = Instant::now();
     target.kill(victim)?;
     let deliveries = FuturesUnordered::new();
-    for one in &partitions {
+    for (topic, one) in &partitions {
         let record = ProduceRecord::new(topic.name.as_str(), "recover");
         let record = ProduceRecord { partition: Some(one.partition), ..record };
         deliveries.push(producer.send(record).await);

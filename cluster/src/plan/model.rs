@@ -13,12 +13,13 @@ const MIB: f64 = KIB * KIB;
 const DAY_S: f64 = 86_400.0;
 const YEAR_DAYS: f64 = 365.0;
 
-/// Memory of a node under load, of an idle replica, and of one that takes appends.
+/// Memory of a node under load.
 const NODE_MEMORY_MIB: f64 = 250.0;
-const IDLE_REPLICA_KIB: f64 = 50.0;
-const ACTIVE_REPLICA_KIB: f64 = 128.0;
-/// A replica counts as active for this long after an append.
-const ACTIVE_S: f64 = 10.0;
+/// What a node plans for a replica, and at most for its buffers; see its setting `memory-bytes`.
+const REPLICA_KIB: f64 = 128.0;
+const BUFFERS_MIB: f64 = 768.0;
+/// The metadata and the coordinators.
+const SYSTEM_GROUPS: f64 = 5.0;
 
 /// Framing in the log, from `disk_bytes_per_byte_and_replica` of `quipu bench append`.
 const RECORD_OVERHEAD_BYTES: f64 = 12.0;
@@ -111,8 +112,8 @@ impl Model {
                  {NODE_DISK_MIB} MiB a node; it starts empty."
             ),
             format!(
-                "Memory: {NODE_MEMORY_MIB} MiB a node, {IDLE_REPLICA_KIB} KiB an idle replica and \
-                 {ACTIVE_REPLICA_KIB} KiB an active one; the page cache is extra."
+                "Memory: {NODE_MEMORY_MIB} to {BUFFERS_MIB} MiB a node, and \
+                 {REPLICA_KIB} KiB a replica; the page cache is extra."
             ),
             format!(
                 "A host fails {failures_per_year} times a year, is replaced in {:.1} h, and is \
@@ -133,9 +134,9 @@ impl Model {
         let p50_ms = (utilisation < 1.0).then(|| self.latency_s(nodes, utilisation) * 1e3);
         let disk_bytes = self.disk_bytes(nodes, YEAR_DAYS);
         let partitions = f64::from(self.load.partitions);
-        let active = partitions.min(self.appends_per_s() * growth * ACTIVE_S);
-        let replicas_kib = active * ACTIVE_REPLICA_KIB + (partitions - active) * IDLE_REPLICA_KIB;
-        let memory_bytes = NODE_MEMORY_MIB * MIB + self.share(nodes) * replicas_kib * KIB;
+        let replicas_mib =
+            (self.share(nodes) * partitions + SYSTEM_GROUPS) * REPLICA_KIB * KIB / MIB;
+        let memory_bytes = (replicas_mib + replicas_mib.clamp(NODE_MEMORY_MIB, BUFFERS_MIB)) * MIB;
         let shortages = [
             (utilisation * growth > UTILISATION_MAX).then_some(bottleneck),
             self.hosts.disk_bytes.filter(|has| *has < disk_bytes).map(|_| "disk space"),
