@@ -57,8 +57,9 @@ fn targets(report: &Report) -> String {
         row.extend(times.map(|us| ms(us as f64)));
         rows.push(row);
     }
+    let state = if report.missing.is_empty() { "idle" } else { "unknown" };
     for (topic, target_ms) in idle {
-        let mut row = vec![topic, format!("{target_ms} ms"), "idle".to_owned()];
+        let mut row = vec![topic, format!("{target_ms} ms"), state.to_owned()];
         row.resize(columns.len(), NONE.to_owned());
         rows.push(row);
     }

@@ -103,8 +103,8 @@ impl Model {
                 )
             },
             format!(
-                "The highest rate has {IN_FLIGHT} appends in flight, and a replica uses at most \
-                 {REPLICA_CORES_MAX} core."
+                "The highest rate has {IN_FLIGHT} appends in flight on each node, and a replica \
+                 uses at most {REPLICA_CORES_MAX} core."
             ),
             format!("The load may take {utilisation:.0} % of that rate after a year."),
             format!(
@@ -196,6 +196,11 @@ impl Model {
         share * replica_us / 1e6 / usable.min(self.machine.cores * BUSY_MAX)
     }
 
+    /// From the client to the leader, and from there to the followers.
+    fn hops(&self) -> f64 {
+        if self.hosts.one_host { 0.0 } else { f64::from(self.load.replicas.min(2)) }
+    }
+
     /// The resource of which an append takes most time, and that time in seconds.
     fn bottleneck(&self, nodes: u32) -> (&'static str, f64) {
         let Load { partitions, replicas, readers, .. } = self.load;
@@ -204,12 +209,14 @@ impl Model {
         let copies = if self.hosts.one_host { 0.0 } else { sent.max(self.share(nodes)) };
         let written_bytes = self.host_share(nodes) * self.append_bytes();
         let append_us = self.machine.append_us_at(partitions);
+        let round_ms = self.machine.sync_ms + self.hops() * self.hosts.round_trip_ms;
         let demands = [
             ("processor", self.processor_s(nodes, append_us, self.records_us())),
             ("disk speed", written_bytes / self.machine.disk_bytes_per_s),
             ("network", copies * self.append_bytes() / self.hosts.network_bytes_per_s),
+            ("appends in flight", led * round_ms / 1e3 / f64::from(IN_FLIGHT)),
         ];
-        demands.into_iter().max_by(|a, b| a.1.total_cmp(&b.1)).expect("there are three")
+        demands.into_iter().max_by(|a, b| a.1.total_cmp(&b.1)).expect("there are four")
     }
 
     /// Under group commit a round serves what arrived during the last one, so it lasts
@@ -217,13 +224,11 @@ impl Model {
     /// rounds. Its form is empirical: it grows with appends and records, and not with bytes.
     fn latency_s(&self, nodes: u32, utilisation: f64) -> f64 {
         let Model { load, hosts, machine } = self;
-        // From the client to the leader, and from there to the followers.
-        let hops = if hosts.one_host { 0.0 } else { f64::from(load.replicas.min(2)) };
         let hop_s = hosts.round_trip_ms / 1e3 + self.append_bytes() / hosts.network_bytes_per_s;
         let base_s = (machine.latency_ms_at(load.partitions) + machine.sync_ms) / 1e3
             + 2.0 * self.records_us() / 1e6
             + self.append_bytes() / machine.disk_bytes_per_s
-            + hops * hop_s;
+            + self.hops() * hop_s;
         let records_us = load.batch_records * machine.record_us;
         let busy = self.appends_per_s() * self.processor_s(nodes, machine.append_us[1], records_us);
         let spread = (f64::from(load.partitions) / f64::from(PARTITIONS[1])).min(1.0);
@@ -319,6 +324,7 @@ mod tests {
             ("-p 64 --readers 0 --node-count 6", "processor", 25_000.0),
             ("-p 1 --record-bytes 1MB", "disk speed", 100.0),
             ("-p 1 --record-bytes 1MB --readers 23", "network", 50.0),
+            ("-p 1 --round-trip-ms 500", "appends in flight", 512.0),
         ] {
             let plan = plan(&format!("--rate 1 {flags}"));
             assert_eq!(plan.bottleneck, bottleneck, "{flags}");

@@ -33,6 +33,7 @@ use super::types::{ReplicaNode, Snapshot, Types, Vote};
 use super::wire::{self, MalformedError};
 use crate::peer::{Lane, PeerError, PeerLink, Peers};
 use node_runtime::admission::Flow;
+use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 use node_runtime::run_queue::TaskGroup;
 
@@ -82,6 +83,13 @@ impl Network {
             address: node.address.clone(),
             purpose,
             progress: Progress::default(),
+        }
+    }
+
+    pub(super) async fn admit_recovery(&self, bytes: usize) {
+        if let Some(flow) = self.recovery.as_ref().filter(|_| bytes >= limits::BULK_READ_BYTES_MIN)
+        {
+            self.peers.admit_recovery(flow, bytes).await;
         }
     }
 
@@ -242,8 +250,7 @@ impl RaftNetworkV2<Types> for Route {
         let sending = async {
             self.progress.back_off(self.link().pacing()).await.map_err(io::Error::other)?;
             let (link, replica) = (self.link(), ReplicaId(self.target.replica));
-            let Network { transfers, recovery, .. } = &*self.network;
-            let sent = transfers.send(&link, replica, request, recovery.as_ref()).await;
+            let sent = self.network.transfers.send(&link, replica, request, &self.network).await;
             sent.inspect_err(|_| self.progress.failed())
         };
         let response = tokio::select! {

@@ -21,7 +21,6 @@ use super::purge_guard::PurgeGuard;
 use super::types::Types;
 use super::{tail, wire};
 use crate::peer::{Lane, Pacing, Reply, payload_bytes};
-use node_runtime::admission::Flow;
 use node_runtime::limits;
 
 type Request = AppendEntriesRequest<Types>;
@@ -144,9 +143,10 @@ fn paced<'r>(
         let is_recovering = route.progress.0.lock().is_recovering;
         let is_on_disk = next.is_some_and(|next| next < cached.start);
         let is_paced = is_behind && (is_recovering || is_on_disk || pacing.is_congested());
-        let (request, permit) = match route.network.recovery.as_ref().filter(|_| is_paced) {
-            Some(flow) => Box::pin(with_permit(&pacing, flow, &mut requests)).await?,
-            None => (requests.next().await?, None),
+        let (request, permit) = if is_paced && route.network.recovery.is_some() {
+            Box::pin(with_permit(route, &pacing, &mut requests)).await?
+        } else {
+            (requests.next().await?, None)
         };
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         let next = last.map_or(0, |last| last.index() + 1);
@@ -158,17 +158,15 @@ fn paced<'r>(
 }
 
 async fn with_permit(
+    route: &Route,
     pacing: &Pacing,
-    flow: &Arc<Flow>,
     requests: &mut BoxStream<'static, Request>,
 ) -> Option<(Request, Option<OwnedSemaphorePermit>)> {
     let permit = pacing.catch_up_permit().await;
     if let Ok(request) = timeout(limits::CATCH_UP_READ_WITHIN, requests.next()).await {
         let request = request?;
         let bytes = request.entries.iter().map(tail::payload_bytes).sum();
-        if bytes >= limits::BULK_READ_BYTES_MIN {
-            flow.admit(bytes).await;
-        }
+        route.network.admit_recovery(bytes).await;
         return Some((request, permit));
     }
     // There is nothing to send after all, as after a snapshot.

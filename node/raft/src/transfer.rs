@@ -15,9 +15,9 @@ use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
 use super::group::RaftGroup;
+use super::network::Network;
 use super::state_machine::SnapshotPages;
 use crate::peer::PeerLink;
-use node_runtime::admission::Flow;
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 
@@ -52,7 +52,7 @@ impl Transfers {
         link: &PeerLink,
         to: ReplicaId,
         mut request: pb::InstallSnapshotRequest,
-        flow: Option<&Arc<Flow>>,
+        network: &Network,
     ) -> io::Result<(pb::InstallSnapshotResponse, usize)> {
         let mut bytes = 0;
         // Pages grow from a few rows, so that a link that keeps breaking still makes progress.
@@ -74,9 +74,7 @@ impl Transfers {
             let read = move || pages.read(snapshot, from, rows);
             let page = run_blocking(WorkClass::Consensus, read).await?;
             self.note_progress(to, cursor, Some(page.percent));
-            if let Some(flow) = flow {
-                flow.admit(page.data.len()).await;
-            }
+            network.admit_recovery(page.data.len()).await;
             request.page = Some(page.data);
         }
     }

@@ -5,8 +5,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-const LARGE_SYNC_BYTES: usize = 32 << 10;
-
 /// The number of buckets in the sync latency histogram.
 pub const SYNC_LATENCY_BUCKETS: usize = 25;
 
@@ -30,18 +28,11 @@ pub struct LogWriterStats {
     pub sync_latency: [u64; SYNC_LATENCY_BUCKETS],
     /// Time that all synced writes took together.
     pub sync_time: Duration,
-    /// Synced writes below 32 KiB, whose time hardly depends on their size.
-    pub small_syncs: SyncTotals,
-    pub large_syncs: SyncTotals,
+    /// Sums over those, for a regression of their time on their size: of 1, bytes, nanoseconds,
+    /// bytes², and bytes × nanoseconds.
+    pub sync_sums: [u128; 5],
     /// The latency of the latest synced write in the last bucket, which has no upper bound.
     sync_slow_latest: Duration,
-}
-
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct SyncTotals {
-    pub count: u64,
-    pub bytes: u64,
-    pub time: Duration,
 }
 
 impl LogWriterStats {
@@ -60,10 +51,11 @@ impl LogWriterStats {
 pub(super) struct Counters {
     requests: AtomicU64,
     groups: AtomicU64,
+    syncs: AtomicU64,
     bytes: AtomicU64,
     sync_latency: [AtomicU64; SYNC_LATENCY_BUCKETS],
-    /// Small ones, then large ones.
-    sync_totals: Mutex<[SyncTotals; 2]>,
+    sync_micros: AtomicU64,
+    sync_sums: Mutex<[u128; 5]>,
     sync_slow_latest_micros: AtomicU64,
 }
 
@@ -75,10 +67,11 @@ impl Counters {
         add(&self.bytes, count(bytes));
         if let Some(took) = sync {
             let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-            let totals = &mut self.sync_totals.lock()[usize::from(bytes >= LARGE_SYNC_BYTES)];
-            totals.count += 1;
-            totals.bytes += count(bytes);
-            totals.time += took;
+            add(&self.syncs, 1);
+            add(&self.sync_micros, micros);
+            let (bytes, nanos) = (u128::from(count(bytes)), took.as_nanos());
+            let terms = [1, bytes, nanos, bytes * bytes, bytes * nanos];
+            self.sync_sums.lock().iter_mut().zip(terms).for_each(|(sum, term)| *sum += term);
             if LogWriterStats::bucket_end(bucket(micros)).is_none() {
                 self.sync_slow_latest_micros.store(micros, Ordering::Relaxed);
             }
@@ -88,18 +81,16 @@ impl Counters {
 
     pub(super) fn read(&self, queue_requests: usize, queue_bytes: usize) -> LogWriterStats {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let [small_syncs, large_syncs] = *self.sync_totals.lock();
         LogWriterStats {
-            small_syncs,
-            large_syncs,
             requests: read(&self.requests),
             groups: read(&self.groups),
-            syncs: small_syncs.count + large_syncs.count,
+            syncs: read(&self.syncs),
             bytes: read(&self.bytes),
             queue_requests,
             queue_bytes,
             sync_latency: std::array::from_fn(|index| read(&self.sync_latency[index])),
-            sync_time: small_syncs.time + large_syncs.time,
+            sync_sums: *self.sync_sums.lock(),
+            sync_time: Duration::from_micros(read(&self.sync_micros)),
             sync_slow_latest: Duration::from_micros(read(&self.sync_slow_latest_micros)),
         }
     }

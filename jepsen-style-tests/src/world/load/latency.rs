@@ -54,6 +54,11 @@ pub(super) async fn run(cluster: &Cluster, client: &Client) -> anyhow::Result<()
             ensure!(is_reported == is_unreachable, "health says {findings:?}");
             ensure!(p99 <= TARGET || is_unreachable, "the target of {TARGET:?} is missed");
         }
+        client.admin().alter_topic("orders", [("latency.p99".to_owned(), String::new())]).await?;
+        print!("without a target:   ");
+        sleep(SETTLES_WITHIN).await;
+        let p99 = measure(&measured, DISKS[3].1, DISKS[3].2).await?;
+        ensure!(p99 <= TARGET * 3 / 2, "the bulk producer has filled the queues");
         Ok(())
     };
     tokio::select! {

@@ -31,6 +31,7 @@ pub(crate) use link::Lane;
 pub use link::PeerLink;
 pub use pacing::Pacing;
 
+use node_runtime::admission::Flow;
 use node_runtime::env::Network;
 
 /// Every other node that this one knows, and how to reach it.
@@ -104,6 +105,14 @@ impl Peers {
         self.known().values().map(|node| node.link.clone()).collect()
     }
 
+    /// Waits for the turn of `bytes` for a replica that catches up. While a node is down nothing
+    /// waits, because appends may need that replica for their majority.
+    pub(crate) async fn admit_recovery(&self, flow: &Arc<Flow>, bytes: usize) {
+        if !self.known().values().any(|peer| peer.link.pacing().is_down()) {
+            flow.admit(bytes).await;
+        }
+    }
+
     /// The link to a known node.
     pub fn get(&self, node: NodeUuid) -> Option<Arc<PeerLink>> {
         self.known().get(&node).map(|node| node.link.clone())
@@ -121,5 +130,31 @@ impl Peers {
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<NodeUuid, KnownPeer>> {
         self.known.lock()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_runtime::admission::{Admission, Counters, Work};
+    use quipu_proto::peer::v1::LoadSignal;
+
+    use super::followers::{Follower, InProcessNetwork};
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_latency_target_holds_recovery_back_only_while_all_nodes_are_up() {
+        let admission = Admission::new();
+        let target = LoadSignal { target_us: Some(1_000), ..LoadSignal::default() };
+        admission.tick(Counters::default(), &[target], false);
+        let flow = admission.flow(Work::Recovery, "");
+        let peers = Peers::new(Arc::new(InProcessNetwork([Follower::new(), Follower::new()])));
+        for is_down in [false, true] {
+            peers.link(NodeUuid(uuid::Uuid::nil()), "third:1").pacing().set_down(is_down);
+            let began = tokio::time::Instant::now();
+            for _ in 0..10 {
+                peers.admit_recovery(&flow, 1 << 20).await;
+            }
+            assert_eq!(began.elapsed().is_zero(), is_down);
+        }
     }
 }

@@ -19,7 +19,13 @@ impl ClusterNode {
             tokio::time::sleep(limits::ADMISSION_TICK).await;
             rewriting_share =
                 rewriting.charge(self.node_ctx.engine.pace_rewriting(rewriting_share));
-            let counters = Counters::new(&self.writer().stats(), self.shared.run_queue.busy());
+            let writer = self.writer().stats();
+            let counters = Counters {
+                sync_sums: writer.sync_sums,
+                writes: writer.requests,
+                busy: self.shared.run_queue.busy(),
+                round_trip: self.liveness.round_trip(),
+            };
             let observes = self.metadata().settings().observes_latency();
             let own = admission.tick(counters, &self.liveness.peer_loads(), observes);
             self.liveness.set_load(own);

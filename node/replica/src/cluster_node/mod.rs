@@ -220,6 +220,10 @@ impl ClusterNode {
 
     async fn open_stored_replicas(self: &Arc<Self>) -> Result<(), OpenError> {
         let records = in_place(|| manifest::list(&*self.node_ctx.engine))?;
+        if let Some(fit) = self.replicas_max(self.me()).filter(|fit| *fit < records.len() as u64) {
+            let replicas = records.len();
+            tracing::warn!(replicas, fit, "this node has more replicas than fit into memory-bytes");
+        }
         for record in records {
             let local_replica = LocalReplica::of_manifest(&record).map_err(|error| {
                 OpenError::Record { group: record.group, reason: Cause::new(error) }

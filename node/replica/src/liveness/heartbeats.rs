@@ -169,6 +169,8 @@ impl Liveness {
             peer.disk_low = response.disk_low;
             peer.load.clone_from(&response.load);
             peer.replicas_max = response.replicas_max;
+            let aged = peer.round_trip.map_or(Duration::MAX, |least| least + least / 50);
+            peer.round_trip = Some(aged.min(sent_at.elapsed()));
             let half = sent_at.elapsed() / 2;
             let expected = i128::from(self.clock.now_ms()) - half_ms(half);
             let skew = i128::from(response.clock_ms) - expected;

@@ -96,6 +96,8 @@ struct WatchedPeer {
     disk_low: bool,
     load: Option<pb::LoadSignal>,
     replicas_max: Option<u64>,
+    /// The shortest of its recent heartbeats.
+    round_trip: Option<Duration>,
     /// The peer's clock minus this node's clock.
     clock_skew_ms: Option<i64>,
     quiesced_version_seen: u64,
@@ -297,6 +299,11 @@ impl Liveness {
             .collect()
     }
 
+    /// The round trip to the farthest peer, without queueing.
+    pub(crate) fn round_trip(&self) -> Duration {
+        self.watched.lock().values().filter_map(|peer| peer.round_trip).max().unwrap_or_default()
+    }
+
     pub(crate) fn replicas_max(&self, peer: NodeUuid) -> Option<u64> {
         self.watched.lock().get(&peer)?.replicas_max
     }
@@ -376,6 +383,7 @@ impl WatchedPeer {
             disk_low: false,
             load: None,
             replicas_max: None,
+            round_trip: None,
             clock_skew_ms: None,
             quiesced_version_seen: 0,
             heartbeat_now: Arc::new(Notify::new()),

@@ -11,13 +11,17 @@ use crate::limits;
 
 /// The part of a tick's appends that may exceed the aim.
 const LATE_ALLOWED: f64 = 0.01;
-/// The cut after a tick with more: this, plus half the late part, up to [`CUT_MAX`].
+/// The cut after a single tick with more, and after many or if all of its appends were late. So one
+/// stall of the disk costs little, and a lasting change is followed within a second or two.
 const CUT_MIN: f64 = 0.04;
 const CUT_MAX: f64 = 0.2;
 /// The growth after other ticks.
-const GROWTH: f64 = 1.01;
-/// The growth after a tick whose appends all took less than half the aim.
-const FAST_GROWTH: f64 = 1.05;
+const GROWTH: f64 = 1.003;
+/// More growth for each part of the aim by which the recent peak is below [`PEAK_NEAR`].
+const HEADROOM_GROWTH: f64 = 0.07;
+const PEAK_NEAR: f64 = 0.8;
+/// What is left of that peak after a tick with appends.
+const PEAK_KEPT: f64 = 0.97;
 
 /// The shares that a node's flows have used lately.
 #[derive(Debug, Clone, Copy, Default)]
@@ -35,6 +39,10 @@ pub(super) struct Controller {
     /// The most that one bulk flow may use, so the busiest are slowed first. `None`: no target.
     share: Option<f64>,
     usage: Usage,
+    /// The part of the recent ticks that were late.
+    late_ticks: f64,
+    /// The slowest recent append, as a part of the aim.
+    peak: f64,
     /// The signals of all nodes, merged.
     pub(super) cluster: LoadSignal,
     pub(super) observes: bool,
@@ -85,20 +93,28 @@ impl Controller {
         let used = usage.busiest.max(usage.recovery - usage.appends);
         // A limit far above what is used would take long to bite.
         let most = (2.0 * used).max(4.0 * limits::BULK_SHARE_MIN);
-        let share = self.share.unwrap_or(most);
+        // Start again when the target was raised, or found unreachable.
+        let is_relaxed = cluster.target_us() / 2 > self.cluster.target_us();
+        let share = self.share.filter(|_| !is_relaxed).unwrap_or(most);
+        let is_late = cluster.late > LATE_ALLOWED;
+        self.late_ticks += CUT_MIN / CUT_MAX * (f64::from(is_late) - self.late_ticks);
+        if cluster.slowest > 0.0 {
+            self.peak = cluster.slowest.min(1.0).max(self.peak * PEAK_KEPT);
+        }
+        // A step shows only in later appends, so with a high target several ticks make one.
+        let delay = Duration::from_micros(cluster.target_us()).saturating_mul(2);
+        let ticks = delay.div_duration_f64(limits::ADMISSION_TICK).clamp(1.0, 4.0);
         let next = if self.observes {
             // Without feedback, assume that the latency is in proportion to the bulk work.
             share + 0.1 * ((used / cluster.slowest).min(most) - share)
-        } else if cluster.late > LATE_ALLOWED {
+        } else if is_late {
             // After a stall little was used, which says nothing about how much would fit.
-            let base = share.min(used.max(share * (1.0 - CUT_MIN)));
-            base * (1.0 - CUT_MAX.min(CUT_MIN + cluster.late / 2.0))
+            let base = share.min((1.25 * used).max(share * (1.0 - CUT_MIN)));
+            base * (1.0 - CUT_MAX * self.late_ticks.max(cluster.late) / ticks)
         } else if share >= most {
             share * (1.0 - CUT_MIN)
-        } else if cluster.slowest > 0.0 && cluster.slowest < 0.5 {
-            share * FAST_GROWTH
         } else {
-            share * GROWTH
+            share * (GROWTH + HEADROOM_GROWTH * (PEAK_NEAR - self.peak).max(0.0) / ticks)
         };
         self.share = cluster.target_us.map(|_| next.max(limits::BULK_SHARE_MIN / usage.flows()));
         (self.cluster, self.usage) = (cluster, usage);

@@ -1,13 +1,14 @@
 //! What work costs on this node, learned from the counters of the log writer and the run queue.
 
+use std::array::from_fn;
 use std::time::Duration;
 
-use node_storage::LogWriterStats;
-
-/// The weight that old measurements keep at each new one: a half-life of 0.7 s.
-const KEPT: f64 = 0.9;
-/// At least this part of a large sync is charged to its bytes: the time of small ones may be stale.
-const BYTES_PART_MIN: f64 = 0.2;
+/// The weight that old measurements keep at each tick: a half-life of 0.4 s.
+const KEPT: f64 = 0.85;
+/// Syncs whose sizes differ by less say nothing about the cost of a byte.
+const BYTES_DEVIATION_MIN: f64 = 4_096.0;
+/// At least this part of the syncs' time is charged to their bytes, however noisy it is.
+const BYTES_PART_MIN: f64 = 0.05;
 
 /// Estimates, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -16,18 +17,19 @@ pub(super) struct Costs {
     pub(super) per_byte: f64,
     /// Processor time of the Raft groups.
     pub(super) per_request: f64,
+    pub(super) round_trip: f64,
 }
 
-/// Totals since the node has started.
+/// What a node measures anyway. All but the last are totals since its start.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counters {
-    pub(super) small_syncs: f64,
-    pub(super) small_seconds: f64,
-    pub(super) large_syncs: f64,
-    pub(super) large_seconds: f64,
-    pub(super) large_bytes: f64,
-    pub(super) writes: f64,
-    pub(super) task_seconds: f64,
+    /// See [`node_storage::LogWriterStats::sync_sums`].
+    pub sync_sums: [u128; 5],
+    pub writes: u64,
+    /// The time that the Raft groups' tasks have run.
+    pub busy: Duration,
+    /// To the farthest node, without queueing.
+    pub round_trip: Duration,
 }
 
 /// A quotient of two sums that forget.
@@ -36,73 +38,62 @@ struct Mean(f64, f64);
 
 #[derive(Debug, Default)]
 pub(super) struct CostModel {
+    pub(super) costs: Costs,
+    /// By what part the predicted time of each tick's syncs has missed the measured one.
+    pub(super) error: Option<f64>,
     last: Counters,
-    sync: Mean,
-    per_byte: Mean,
+    sync_moments: [Mean; 5],
     per_request: Mean,
-    error: Mean,
+    errors: Mean,
 }
 
-impl Counters {
-    /// `busy` is the time that the Raft groups' tasks have run.
-    pub fn new(writer: &LogWriterStats, busy: Duration) -> Self {
-        Self {
-            small_syncs: writer.small_syncs.count as f64,
-            small_seconds: writer.small_syncs.time.as_secs_f64(),
-            large_syncs: writer.large_syncs.count as f64,
-            large_seconds: writer.large_syncs.time.as_secs_f64(),
-            large_bytes: writer.large_syncs.bytes as f64,
-            writes: writer.requests as f64,
-            task_seconds: busy.as_secs_f64(),
-        }
+impl Default for Costs {
+    /// Those of a common SSD and processor, until something is measured.
+    fn default() -> Self {
+        Self { sync: 5e-4, per_byte: 2e-9, per_request: 2e-5, round_trip: 0.0 }
     }
 }
 
 impl Mean {
-    fn add(&mut self, sum: f64, count: f64) {
-        if count > 0.0 {
-            *self = Self(self.0 * KEPT + sum, self.1 * KEPT + count);
-        }
-    }
-
-    fn get(&self) -> Option<f64> {
-        (self.1 > 0.0).then(|| self.0 / self.1)
+    /// Returns the new mean.
+    fn add(&mut self, sum: f64, count: f64) -> f64 {
+        *self = Self(self.0 * KEPT + sum, self.1 * KEPT + count);
+        self.0 / self.1
     }
 }
 
 impl CostModel {
-    /// Until something is measured, those of a common SSD and processor.
-    pub(super) fn costs(&self) -> Costs {
-        Costs {
-            sync: self.sync.get().unwrap_or(5e-4),
-            per_byte: self.per_byte.get().unwrap_or(2e-9),
-            per_request: self.per_request.get().unwrap_or(2e-5),
-        }
-    }
-
-    /// By what part the predicted time of each tick's syncs has missed the measured one.
-    pub(super) fn error(&self) -> Option<f64> {
-        self.error.get()
-    }
-
     /// `appends` were admitted since the last call.
     pub(super) fn learn(&mut self, now: Counters, appends: f64) {
         let last = std::mem::replace(&mut self.last, now);
-        let since = |of: fn(&Counters) -> f64| of(&now) - of(&last);
-        let (small, small_seconds) = (since(|at| at.small_syncs), since(|at| at.small_seconds));
-        let (large, large_seconds) = (since(|at| at.large_syncs), since(|at| at.large_seconds));
-        let bytes = since(|at| at.large_bytes);
-
-        let before = self.costs();
-        let predicted = (small + large) * before.sync + bytes * before.per_byte;
-        let measured = small_seconds + large_seconds;
-        self.error.add((predicted - measured).abs(), measured);
-
-        // Each tick weighs the same, or the many syncs of a fast disk would outweigh a slow one.
-        self.sync.add(small_seconds / small, small.min(1.0));
-        let for_bytes = large_seconds - large * self.costs().sync;
-        self.per_byte.add(for_bytes.max(large_seconds * BYTES_PART_MIN), bytes);
+        self.costs.round_trip = now.round_trip.as_secs_f64();
         // A follower has writes without appends, and a leader combines appends into one write.
-        self.per_request.add(since(|at| at.task_seconds), appends.max(since(|at| at.writes)));
+        let requests = appends.max((now.writes - last.writes) as f64);
+        if requests > 0.0 {
+            self.costs.per_request =
+                self.per_request.add((now.busy - last.busy).as_secs_f64(), requests);
+        }
+        let units = [1.0, 1.0, 1e-9, 1.0, 1e-9];
+        self.learn_syncs(from_fn(|at| (now.sync_sums[at] - last.sync_sums[at]) as f64 * units[at]));
+    }
+
+    /// Least squares. Each tick weighs the same, or the many syncs of a fast disk would long
+    /// outweigh the few of a slow one.
+    fn learn_syncs(&mut self, sums: [f64; 5]) {
+        let ([count, bytes, seconds, ..], costs) = (sums, &mut self.costs);
+        if seconds <= 0.0 {
+            return;
+        }
+        let predicted = count * costs.sync + bytes * costs.per_byte;
+        self.error = Some(self.errors.add((predicted - seconds).abs(), seconds));
+        let [_, bytes, seconds, squares, products] =
+            from_fn(|at| self.sync_moments[at].add(sums[at] / count, 1.0));
+        let variance = squares - bytes * bytes;
+        if variance.sqrt() >= BYTES_DEVIATION_MIN {
+            let slope = (products - bytes * seconds) / variance;
+            costs.per_byte = slope.max(BYTES_PART_MIN * seconds / squares.sqrt());
+        }
+        costs.per_byte = costs.per_byte.min(seconds / bytes);
+        costs.sync = (seconds - costs.per_byte * bytes).max(0.0);
     }
 }

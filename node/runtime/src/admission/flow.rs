@@ -32,7 +32,7 @@ pub struct Flow {
 pub(super) struct Allowance {
     pub(super) costs: Costs,
     pub(super) share: Option<f64>,
-    /// Work in flight, beyond what one round trip holds.
+    /// Work in flight, beyond what one sync and one round trip hold.
     pub(super) queue: Option<f64>,
     pub(super) is_enforced: bool,
 }
@@ -51,8 +51,6 @@ pub(super) struct FlowState {
     /// Work admitted in this tick and in the last. Older work does not count, so a partition
     /// without a majority can't block the others of its topic.
     in_flight: [f64; 2],
-    /// The shortest time from admission to completion, in this window and in the last.
-    round_trips: [Option<f64>; 2],
     /// What a request has cost lately, for work that is charged by its duration.
     measured_cost: f64,
     tick_cost: f64,
@@ -171,7 +169,6 @@ impl FlowState {
             refilled_at: Instant::now(),
             tick,
             in_flight: [0.0; 2],
-            round_trips: [None; 2],
             measured_cost: limits::BULK_BURST.as_secs_f64(),
             tick_cost: 0.0,
             tick_requests: 0,
@@ -196,7 +193,8 @@ impl FlowState {
             let wait = (-self.tokens / share).clamp(burst / 10.0, 1.0);
             return Some(Duration::from_secs_f64(wait));
         }
-        let round_trip = self.round_trips.into_iter().flatten().reduce(f64::min).unwrap_or(0.0);
+        // Not the time that requests take: it includes the queue, which would then feed itself.
+        let round_trip = allowance.costs.round_trip + allowance.costs.sync;
         let is_full = self.in_flight.iter().sum::<f64>() >= allowance.queue? + round_trip;
         is_full.then_some(limits::ADMISSION_TICK)
     }
@@ -215,7 +213,6 @@ impl FlowState {
     }
 
     pub(super) fn end_window(&mut self) {
-        self.round_trips = [None, self.round_trips[0]];
         self.reported = Some(std::mem::take(&mut self.window));
         self.target.iter_mut().for_each(|target| target.end_window());
     }
@@ -236,8 +233,6 @@ impl Permit {
             let target = state.target.get_or_insert_with(|| Box::new(Target::new(p99)));
             target.record([validating, proposed_at - self.asked_at, proposed_at.elapsed()]);
         }
-        let took = self.admitted_at.elapsed().as_secs_f64();
-        state.round_trips[0] = Some(state.round_trips[0].map_or(took, |least| least.min(took)));
     }
 }
 

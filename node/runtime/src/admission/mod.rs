@@ -143,7 +143,7 @@ impl Admission {
         flows.sort_by(|a, b| b.share.total_cmp(&a.share));
         targets.truncate(limits::LATENCY_REPORTED_MAX);
         flows.truncate(limits::LATENCY_REPORTED_MAX);
-        let costs = state.model.costs();
+        let costs = state.model.costs;
         v1::NodeLatency {
             node_id: 0,
             observes: state.controller.observes,
@@ -152,7 +152,7 @@ impl Admission {
             sync_us: costs.sync * 1e6,
             sync_us_per_mib: costs.per_byte * 1e6 * f64::from(1 << 20),
             request_us: costs.per_request * 1e6,
-            sync_error: state.model.error(),
+            sync_error: state.model.error,
         }
     }
 }
@@ -185,12 +185,7 @@ impl State {
 
     fn allow(&self, flow: &Flow) {
         let has_target = flow.state.lock().declared.is_some();
-        flow.allow(self.controller.allowance(
-            flow.work,
-            hash(flow),
-            has_target,
-            self.model.costs(),
-        ));
+        flow.allow(self.controller.allowance(flow.work, hash(flow), has_target, self.model.costs));
     }
 }
 

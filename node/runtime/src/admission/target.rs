@@ -99,8 +99,12 @@ impl Target {
         // The median, so that one stall of the disk does not count as the hardware's limit.
         let median = sorted[sorted.len() / 2].0;
         self.baseline = if sorted.iter().any(|(_, could_yield)| *could_yield) {
-            let kept = self.baseline.filter(|(_, at)| at.elapsed() < limits::BASELINE_KEPT);
-            kept.map(|(baseline, at)| (baseline.min(median), at))
+            // A lower p99 beside bulk work shows that the hardware has become faster.
+            self.baseline.filter(|(baseline, at)| {
+                at.elapsed() < limits::BASELINE_KEPT
+                    && median.mul_f64(BASELINE_SLACK) > *baseline
+                    && (median > self.p99 || *baseline <= self.p99)
+            })
         } else {
             Some((median, self.second_began))
         };

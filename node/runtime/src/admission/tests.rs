@@ -90,20 +90,22 @@ async fn work_in_flight_is_limited_only_beside_another_topic_and_never_for_good(
 }
 
 #[test]
-fn the_costs_follow_a_disk_that_gets_slower_within_four_seconds() {
+fn the_costs_follow_a_disk_that_changes_speed_within_four_seconds() {
     let (mut model, mut total) = (CostModel::default(), Counters::default());
-    for (sync, per_byte) in [(1e-3, 1e-9), (4e-3, 9e-9)] {
+    for (sync, per_byte) in [(1_000_000, 1), (4_000_000, 9), (500_000, 2)] {
         for _ in 0..40 {
-            total.small_syncs += 5.0;
-            total.small_seconds += 5.0 * sync;
-            total.large_syncs += 2.0;
-            total.large_bytes += 2e6;
-            total.large_seconds += 2.0 * sync + 2e6 * per_byte;
+            // No sync is small, so the fixed time is never seen alone.
+            for bytes in [300_000, 1_000_000] {
+                let nanos = sync + bytes * per_byte;
+                let terms = [1, bytes, nanos, bytes * bytes, bytes * nanos];
+                total.sync_sums = std::array::from_fn(|at| total.sync_sums[at] + terms[at]);
+            }
             model.learn(total, 0.0);
         }
-        let costs = model.costs();
+        let (sync, per_byte) = (sync as f64 * 1e-9, per_byte as f64 * 1e-9);
+        let costs = model.costs;
         let errors =
-            [costs.sync / sync - 1.0, costs.per_byte / per_byte - 1.0, model.error().unwrap()];
-        assert!(errors.iter().all(|error| error.abs() < 0.05), "{errors:?}");
+            [costs.sync / sync - 1.0, costs.per_byte / per_byte - 1.0, model.error.unwrap()];
+        assert!(errors.iter().all(|error| error.abs() < 0.1), "{errors:?}");
     }
 }

@@ -38,9 +38,9 @@ pub(super) fn reserve(
     match too_small.min() {
         None => Ok(reserved),
         Some((fit, label, limit, needed)) => Err(ApiError::invalid(format!(
-            "partitions: {fit} more would fit, not {partitions}: the memory of node {label} holds \
-             {limit} replicas, and it would have {needed}; add nodes or memory (see the node's \
-             setting memory-bytes), or delete topics"
+            "partitions: {fit} more would fit, not {partitions}: the memory of node {label} has \
+             room for {limit} replicas, and it would have {needed}; add nodes or memory (see the \
+             node's setting memory-bytes), or delete topics"
         ))),
     }
 }

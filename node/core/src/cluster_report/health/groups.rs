@@ -265,7 +265,7 @@ impl Checker<'_> {
                     self.names(&groups)
                 ),
                 advice: "if it grows, the node can't be reached from the leaders, or its disk or \
-                         processor is too slow"
+                         processor is too slow; `quipu latency` shows whether it is held back"
                     .to_owned(),
             });
         }
