@@ -7,7 +7,11 @@ use std::process::{Command, Output};
 pub(crate) fn quipu_sim(arguments: &[&str]) -> Output {
     let program = env::var_os("QUIPU_SIM").unwrap_or(env!("CARGO_BIN_EXE_quipu-sim").into());
     let mut command = Command::new(program);
-    command.args(arguments).args(["--out", env!("CARGO_TARGET_TMPDIR")]);
+    command.args(arguments);
+    // The scenarios of `load` write no files.
+    if arguments.first() != Some(&"load") {
+        command.args(["--out", env!("CARGO_TARGET_TMPDIR")]);
+    }
     command.output().expect("the simulator can be started")
 }
 
