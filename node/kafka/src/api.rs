@@ -160,6 +160,10 @@ pub(super) fn waits_for_members(message: &[u8]) -> bool {
     [ApiKey::JoinGroup, ApiKey::SyncGroup].iter().any(|api| key == Some(*api as i16))
 }
 
+pub(super) fn is_produce(message: &[u8]) -> bool {
+    message.starts_with(&(ApiKey::Produce as i16).to_be_bytes())
+}
+
 /// Parses the header of a message from `host`, and checks the lengths in its body.
 pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, RequestError> {
     let header = lengths::header(&message)?;

@@ -3,8 +3,9 @@
 
 use std::sync::Arc;
 
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
-use tokio::sync::mpsc;
+use futures::FutureExt as _;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader, BufWriter};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{sleep, timeout};
 
 use super::api::{self, PendingResponse, RequestError};
@@ -39,6 +40,9 @@ struct InFlight {
     /// The request is small and waits for other clients, so it releases its permits early: a
     /// rebalance of thousands of members must not block all other requests.
     is_idle: bool,
+    is_small_produce: bool,
+    /// Its part of the connection's limit, until its response is the next to be written.
+    slots: Option<OwnedSemaphorePermit>,
 }
 
 pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
@@ -46,7 +50,10 @@ pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
     let peer = Arc::new(Peer { host, fetches: Fetches::default() });
     let session = Session::new(ctx.clone(), socket.info.clone());
     let (reader, writer) = tokio::io::split(socket);
-    let (sender, responses) = mpsc::channel(limits::KAFKA_REQUESTS_IN_FLIGHT_MAX);
+    let reader = BufReader::with_capacity(limits::KAFKA_SMALL_PRODUCE_BYTES, reader);
+    let writer = BufWriter::with_capacity(limits::KAFKA_SMALL_PRODUCE_BYTES, writer);
+    let slots = usize::from(limits::KAFKA_SMALL_PRODUCES_PER_REQUEST);
+    let (sender, responses) = mpsc::channel(limits::KAFKA_REQUESTS_IN_FLIGHT_MAX * slots);
     let stop = ctx.node_ctx.stop.clone();
     let reading = async {
         let ended = tokio::select! {
@@ -71,7 +78,7 @@ pub(super) async fn serve(socket: Socket, ctx: Arc<RequestContext>) {
     };
     tokio::select! {
         () = reading => {}
-        () = write(writer, &peer, responses) => {}
+        _ = write(writer, &peer, responses) => {}
         () = cut => {}
     }
 }
@@ -85,9 +92,10 @@ async fn read(
     mut session: Session,
     responses: mpsc::Sender<InFlight>,
 ) -> Result<(), ConnectionError> {
+    let window = Arc::new(Semaphore::new(responses.max_capacity()));
     while let Some(size) = next(&mut reader).await? {
         session.await_quota().await;
-        let permits = if session.is_unauthenticated() {
+        let mut permits = if session.is_unauthenticated() {
             if size > limits::BYTES_BEFORE_LOGIN_MAX {
                 return Err(RequestError::Refused("a large request before a login".into()).into());
             }
@@ -99,8 +107,18 @@ async fn read(
         let message = message.await.map_err(|_| FrameError::CutShort)??;
         let is_idle =
             size <= limits::KAFKA_REQUEST_PREALLOCATED_BYTES && api::waits_for_members(&message);
+        let is_small_produce =
+            size <= limits::KAFKA_SMALL_PRODUCE_BYTES && api::is_produce(&message);
         let pending = session.handle(peer, message).await?;
-        if responses.send(InFlight { pending, permits, is_idle }).await.is_err() {
+        // Otherwise a few dozen producers could hold all permits of the node.
+        let queued = responses.max_capacity() - responses.capacity();
+        if is_small_produce && queued >= limits::KAFKA_REQUESTS_IN_FLIGHT_MAX {
+            permits.clear();
+        }
+        let slots = if is_small_produce { 1 } else { limits::KAFKA_SMALL_PRODUCES_PER_REQUEST };
+        let slots = window.clone().acquire_many_owned(slots.into()).await.ok();
+        let request = InFlight { pending, permits, is_idle, is_small_produce, slots };
+        if responses.send(request).await.is_err() {
             return Ok(());
         }
     }
@@ -124,34 +142,41 @@ async fn acquire_permits(ctx: &RequestContext, size: usize) -> Vec<Permit> {
     }
 }
 
-/// Writes responses until there are no more, or a write fails or times out.
+/// Writes responses until there are no more. Returns `None` if a write fails or times out.
 async fn write(
     mut writer: impl AsyncWrite + Unpin,
     peer: &Peer,
     mut responses: mpsc::Receiver<InFlight>,
-) {
-    while let Some(InFlight { pending, mut permits, is_idle }) = responses.recv().await {
-        if is_idle {
-            permits.clear();
+) -> Option<()> {
+    while let Some(mut request) = responses.recv().await {
+        request.slots.take();
+        if request.is_idle {
+            request.permits.clear();
         }
-        if let Some(response) = pending.await {
+        // One sync completes many small appends, whose responses then share a system call.
+        let ready = request.is_small_produce.then(|| (&mut request.pending).now_or_never());
+        let response = match ready.flatten() {
+            Some(response) => response,
+            None => {
+                in_time(writer.flush()).await?;
+                request.pending.await
+            }
+        };
+        match response {
             // An empty frame closes the connection; see `api::hang_up`.
-            if response.is_empty() {
-                break;
-            }
-            // Flush, because TLS buffers what the socket does not accept at once.
-            let written = async {
-                peer.fetches.write(&mut writer, &response).await?;
-                writer.flush().await
-            };
-            let written = timeout(limits::KAFKA_TRANSFER_MAX, written).await;
-            if !matches!(written, Ok(Ok(()))) {
-                return;
-            }
+            Some(response) if response.is_empty() => break,
+            Some(response) => in_time(peer.fetches.write(&mut writer, &response)).await?,
+            None => {}
         }
-        drop(permits);
+        if responses.is_empty() {
+            in_time(writer.flush()).await?;
+        }
     }
-    drop(timeout(limits::KAFKA_TRANSFER_MAX, writer.shutdown()).await);
+    in_time(writer.shutdown()).await
+}
+
+async fn in_time(write: impl Future<Output = std::io::Result<()>>) -> Option<()> {
+    timeout(limits::KAFKA_TRANSFER_MAX, write).await.ok()?.ok()
 }
 
 #[cfg(test)]

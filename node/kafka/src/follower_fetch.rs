@@ -34,7 +34,7 @@ pub(super) async fn find(
 ) -> Result<(ReadReplica, Option<BrokerId>), ResponseError> {
     let partition = route::partition(cluster_node, name, deadline).await;
     let partition = partition.map_err(|error| errors::of_read(&error))?;
-    let leads = match partition.raft().summary().role {
+    let leads = match partition.raft().role() {
         Role::Leader | Role::Stopped => true,
         Role::Follower if !partition.is_far_behind() => false,
         Role::Follower | Role::Candidate | Role::Learner => {

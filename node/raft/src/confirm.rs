@@ -135,7 +135,7 @@ impl RaftGroup {
     /// Whether this replica's vote names the leader and term of `request`, because it voted for
     /// that leader or follows it. A stopped replica never confirms.
     pub fn confirms_leader(&self, request: &pb::ConfirmLeaderRequest) -> bool {
-        let vote = self.log().vote().filter(|_| self.summary().role != Role::Stopped);
+        let vote = self.log().vote().filter(|_| self.role() != Role::Stopped);
         let is_same = |vote: Vote| {
             vote.leader_id.term == request.term && vote.leader_id.voted_for == request.leader
         };

@@ -374,6 +374,10 @@ impl RaftGroup {
         metrics.membership_config.nodes().map(|(_, node)| node.clone()).collect()
     }
 
+    pub fn role(&self) -> Role {
+        role_of(&self.raft.metrics().borrow_watched())
+    }
+
     pub fn summary(&self) -> RaftSummary {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

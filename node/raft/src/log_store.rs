@@ -1,7 +1,7 @@
 //! `GroupLog`: the entries, vote and purge point of one group, written by the node's log writer.
 //!
 //! An append goes into the in-memory tail, where it is readable at once, and into the writer's
-//! queue; openraft is notified when it is synced. Votes, truncations and appends of all groups pass
+//! queue; openraft is notified when it is synced. Votes, truncations and appends of a group pass
 //! through that queue in the order in which they were decided, which Raft's safety depends on.
 //! Writes here never wait for queue capacity, because votes and heartbeats would stall behind them.
 //! Instead, callers wait before they pass entries to openraft ([`GroupLog::wait_for_capacity`]).
@@ -19,6 +19,7 @@ mod newest_term;
 mod repair;
 #[cfg(test)]
 mod tests;
+mod writes;
 
 pub(crate) use handle::LogStore;
 pub(super) use repair::{committed_end, purged_end, stored_entry};
@@ -29,13 +30,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use node_core::cause::Cause;
 use node_core::ids::GroupId;
 #[cfg(quipu_zoo)]
 use node_core::zoo::{self, Bug};
 use openraft::EntryPayload;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::oneshot;
 
 use super::tail::{NewestTerm, Tail, payload_bytes};
 use super::types::{Entry, LogId, Vote, term_of};
@@ -44,7 +43,7 @@ use node_runtime::env::{WorkClass, in_place, run_blocking};
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 use node_storage::entry::{self, StoredEntry};
-use node_storage::log_writer::{LogWriter, WriteRequest};
+use node_storage::log_writer::LogWriter;
 use node_storage::{Engine, ScanLimit, Space, StorageError, WriteBatch, keys, row};
 
 /// Fetches entries from a group's other replicas, to repair damaged ones.
@@ -76,6 +75,7 @@ pub struct GroupLog {
 #[derive(Default)]
 struct WriteState {
     closed: bool,
+    deferred: Option<writes::DeferredRows>,
     /// Whether damaged entries are fetched from other replicas. Otherwise reading them fails.
     repairs: bool,
     unrepaired: Option<UnrepairedError>,
@@ -332,50 +332,6 @@ impl GroupLog {
         reaches && !self.is_purged(index)
     }
 
-    /// Queues an unsynced write without waiting. It survives a crash only if all earlier writes do.
-    /// `stored` is called once it is readable.
-    pub(super) fn write_later(&self, batch: WriteBatch, stored: Box<dyn FnOnce() + Send>) {
-        let done = Box::new(move |result: Result<(), StorageError>| {
-            // A failed write has stopped the writer, and soon the process.
-            if result.is_ok() {
-                stored();
-            }
-        });
-        self.submit(WriteRequest { batch, sync: false, done });
-    }
-
-    /// Writes and waits until it, and all that was queued before it, is on stable storage.
-    pub(super) async fn write_and_wait(&self, batch: WriteBatch) -> io::Result<()> {
-        written(self.queue(batch)).await
-    }
-
-    /// Writes rows that can be rebuilt after a crash, and waits until they are readable.
-    pub async fn write_unsynced(&self, batch: WriteBatch) -> io::Result<()> {
-        let (sender, receiver) = oneshot::channel();
-        let done = Box::new(move |result| drop(sender.send(result)));
-        self.submit(WriteRequest { batch, sync: false, done });
-        written(receiver).await
-    }
-
-    /// Queues a synced write, and returns a receiver for its outcome.
-    fn queue(&self, batch: WriteBatch) -> Queued {
-        let (sender, receiver) = oneshot::channel();
-        let done = Box::new(move |result| drop(sender.send(result)));
-        self.submit(WriteRequest { batch, sync: true, done });
-        receiver
-    }
-
-    fn submit(&self, request: WriteRequest) {
-        let write_state = self.write_state();
-        if write_state.closed {
-            drop(write_state);
-            let reason = Cause::new(format!("the log of {} is closed", self.group));
-            (request.done)(Err(StorageError::Stopped { reason }));
-        } else {
-            self.writer.submit(request);
-        }
-    }
-
     /// The newest vote that is on stable storage.
     pub(super) fn vote(&self) -> Option<Vote> {
         self.lock().vote
@@ -394,11 +350,6 @@ impl GroupLog {
     /// Whether so many entries wait to be applied that a follower should receive no more.
     pub fn has_apply_backlog(&self) -> bool {
         self.lock().bytes > limits::UNAPPLIED_BYTES_MAX
-    }
-
-    /// Rejects all further writes. Writes that are already queued still complete.
-    pub fn close(&self) {
-        self.write_state().closed = true;
     }
 
     pub fn is_closed(&self) -> bool {
@@ -474,15 +425,6 @@ impl GroupLog {
         let mut batch = WriteBatch::default();
         batch.delete_range(Space::Log, keys::log_from(self.group, end));
         self.write_and_wait(batch).await
-    }
-}
-
-type Queued = oneshot::Receiver<Result<(), StorageError>>;
-
-async fn written(queued: Queued) -> io::Result<()> {
-    match queued.await {
-        Ok(result) => result.map_err(io::Error::other),
-        Err(_) => Err(io::Error::other("the log writer has stopped")),
     }
 }
 

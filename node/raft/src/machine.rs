@@ -18,7 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
 use super::log_store::GroupLog;
-use super::state_machine::{AppliedRows, StateMachine, StateSnapshot};
+use super::state_machine::{StateMachine, StateSnapshot};
 use super::types::{
     Applied, Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, Types, log_id, term_of,
 };
@@ -119,8 +119,8 @@ impl Machine {
     /// Queues the rows, publishes the effects to readers, and only then responds to the proposers,
     /// so that they can read their own writes.
     fn finish(&mut self, responses: &mut Responses) {
-        if let Some(AppliedRows { rows, stored }) = self.state().take_rows() {
-            self.log.write_later(rows, stored);
+        if let Some(applied) = self.state().take_rows() {
+            self.log.write_applied(applied);
         }
         self.state().publish();
         self.announce_applied();

@@ -82,7 +82,7 @@ pub struct Staged {
 /// The changes to the store that applying entries has produced.
 pub struct AppliedRows {
     pub rows: WriteBatch,
-    /// Called once the rows are readable.
+    /// Called once the rows are readable, unless that of later rows is called instead.
     pub stored: Box<dyn FnOnce() + Send>,
 }
 

@@ -62,7 +62,7 @@ impl Linearizer {
     ) -> Result<RaftPosition, RaftGroupError> {
         let left =
             deadline.saturating_duration_since(Instant::now()).min(limits::READ_INDEX_TIMEOUT);
-        if raft.summary().role == Role::Leader {
+        if raft.role() == Role::Leader {
             self.metrics.raft.read_index_given.inc();
             let pending = tokio::time::timeout(left, raft.read_index());
             return pending.await.unwrap_or(Err(RaftGroupError::NoQuorum));

@@ -237,8 +237,12 @@ pub const KAFKA_REQUEST_PREALLOCATED_BYTES: usize = 64 << 10;
 pub const KAFKA_REQUEST_ELEMENTS_MAX: usize = 200_000;
 /// The same for a request that writes to partitions, each of which needs a task of a few kilobytes.
 pub const KAFKA_REQUEST_WRITES_MAX: usize = 20_000;
-/// Requests in flight on one connection. Producers send five at once.
+/// Requests in flight on one connection. Idempotent producers send five at once.
 pub const KAFKA_REQUESTS_IN_FLIGHT_MAX: usize = 16;
+/// Small Produce requests that count as one of those. librdkafka sends one for each partition.
+pub const KAFKA_SMALL_PRODUCES_PER_REQUEST: u16 = 16;
+/// The largest such request, and the size of a connection's read and write buffers.
+pub const KAFKA_SMALL_PRODUCE_BYTES: usize = 4 << 10;
 /// An idle connection is closed gracefully after this long. Java clients close theirs after nine
 /// minutes.
 pub const KAFKA_IDLE_MAX: Duration = Duration::from_secs(10 * 60);

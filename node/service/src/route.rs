@@ -73,7 +73,7 @@ fn require_leader(
     name: &TopicPartition,
     partition: Arc<Partition>,
 ) -> Result<Arc<Partition>, ApiError> {
-    match partition.raft().summary().role {
+    match partition.raft().role() {
         // A stopped replica returns its own error when it is used.
         Role::Leader | Role::Stopped => Ok(partition),
         Role::Follower | Role::Candidate | Role::Learner => {

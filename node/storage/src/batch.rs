@@ -1,5 +1,7 @@
 //! `WriteBatch`: a list of changes that a store applies atomically.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::{KeyRange, Space};
@@ -57,6 +59,21 @@ impl WriteBatch {
         }
     }
 
+    /// Removes each put whose key a later put sets again, which does not change the result.
+    pub fn drop_overwritten(&mut self) {
+        let writes = std::mem::take(self).writes;
+        let mut later = BTreeSet::new();
+        let is_kept = Vec::from_iter(writes.iter().rev().map(|write| match write {
+            Write::Put { space, key, .. } => later.insert((*space, key)),
+            Write::Delete { .. } | Write::DeleteRange { .. } => true,
+        }));
+        for (write, is_kept) in writes.into_iter().zip(is_kept.into_iter().rev()) {
+            if is_kept {
+                self.push(write);
+            }
+        }
+    }
+
     pub fn writes(&self) -> &[Write] {
         &self.writes
     }
@@ -97,6 +114,19 @@ mod tests {
 
         assert_eq!(first.bytes(), bytes);
         assert!(matches!(first.writes(), [Write::Put { .. }, Write::Delete { .. }]));
+    }
+
+    #[test]
+    fn only_a_put_of_the_same_key_and_space_overwrites_a_put() {
+        let mut kept = WriteBatch::new();
+        kept.put(Space::Log, "k".into(), "entry".into());
+        kept.delete(Space::State, "k".into());
+        kept.put(Space::State, "k".into(), "new".into());
+        let mut batch = WriteBatch::new();
+        batch.put(Space::State, "k".into(), "old".into());
+        batch.append(kept.clone());
+        batch.drop_overwritten();
+        assert_eq!(batch, kept);
     }
 
     #[test]

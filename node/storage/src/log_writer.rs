@@ -1,9 +1,10 @@
 //! The node's single log writer: group commit of the writes of all Raft groups.
 //!
-//! A request completes when it is synced, or when it is written if it needs no sync. Requests take
-//! effect and complete in submission order, across all groups. Raft's safety depends on that: a
-//! vote is durable BEFORE the entries of its term, and a truncation BEFORE the entries that replace
-//! the truncated ones. Requests accumulate while an fsync runs, so commits grow with the load.
+//! A request completes when it is synced, or when it is written if it needs no sync. A group's
+//! requests take effect and complete in submission order. Raft's safety depends on that: a vote is
+//! durable BEFORE the entries of its term, and a truncation BEFORE the entries that replace the
+//! truncated ones. Requests accumulate while an fsync runs, so commits grow with the load. Only an
+//! urgent group overtakes others; see [`Origin`].
 //!
 //! A failed write or sync stops the writer permanently: that request and all later ones fail, and
 //! [`LogWriter::failed`] resolves so that the process can stop. Nothing is retried, because the
@@ -12,10 +13,10 @@
 //! The same loop runs on a dedicated thread in production and as a task in a simulation, where a
 //! sync takes simulated time and a power cut may come between the write and the sync.
 
+mod queue;
 #[cfg(test)]
 mod tests;
 
-use std::collections::VecDeque;
 use std::future::Future;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -29,9 +30,9 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use super::limits::{
-    GROUP_COMMIT_BYTES_MAX, GROUP_COMMIT_REQUESTS_MAX, WRITER_QUEUE_BYTES_MAX, WRITER_REQUEST_BYTES,
-};
+pub use self::queue::Origin;
+use self::queue::{Commit, Queue};
+use super::limits::WRITER_QUEUE_BYTES_MAX;
 use super::writer_stats::{Counters, LogWriterStats};
 use super::{Durability, Engine, StorageError, WriteBatch};
 
@@ -88,26 +89,6 @@ struct Shared {
     counters: Counters,
 }
 
-#[derive(Default)]
-struct Queue {
-    requests: VecDeque<WriteRequest>,
-    /// The size of the waiting requests plus the commit in progress.
-    bytes: usize,
-    /// The last handle was dropped or `close` was called: the writer exits once the queue is empty.
-    closing: bool,
-    /// The writer has exited, so new requests are rejected.
-    ended: bool,
-}
-
-/// The requests that share one write and one sync.
-#[derive(Default)]
-struct Commit {
-    batch: WriteBatch,
-    sync: bool,
-    done: Vec<WriteDone>,
-    queue_bytes: usize,
-}
-
 impl LogWriter {
     /// Starts the writer of a real node on a dedicated thread, because an fsync blocks for too long
     /// to run on the async runtime.
@@ -139,6 +120,11 @@ impl LogWriter {
     /// To keep the queue bounded, callers await [`LogWriter::wait_for_capacity`] before they submit
     /// work that can wait. Votes and truncations are small and rare, and need not.
     pub fn submit(&self, request: WriteRequest) {
+        self.submit_from(Origin::Node, request);
+    }
+
+    /// Like [`LogWriter::submit`], for a request that may overtake or be overtaken.
+    pub fn submit_from(&self, origin: Origin, request: WriteRequest) {
         let shared = &self.handle.shared;
         let mut queue = shared.queue();
         if queue.ended {
@@ -147,10 +133,14 @@ impl LogWriter {
             shared.run_callback(request.done, Err(stopped));
             return;
         }
-        queue.bytes += request.queue_bytes();
-        queue.requests.push_back(request);
+        queue.push(origin, request);
         drop(queue);
         shared.arrived.notify_one();
+    }
+
+    /// Keeps syncs short: a commit of `bytes` takes further requests only from urgent groups.
+    pub fn limit_bulk(&self, bytes: Option<usize>) {
+        self.handle.shared.queue().bulk_bytes_max = bytes;
     }
 
     /// Applies back-pressure: waits until the queue is below [`WRITER_QUEUE_BYTES_MAX`]. Fails if
@@ -225,12 +215,6 @@ impl Drop for Handle {
             // Joining fails only after a panic, which was already printed.
             let _ = thread.join();
         }
-    }
-}
-
-impl WriteRequest {
-    fn queue_bytes(&self) -> usize {
-        self.batch.bytes() + WRITER_REQUEST_BYTES
     }
 }
 
@@ -349,26 +333,6 @@ impl Shared {
             commit.queue_bytes += later.queue_bytes;
             commit.done.append(&mut later.done);
         }
-    }
-}
-
-impl Queue {
-    fn take_commit(&mut self) -> Commit {
-        let mut commit = Commit::default();
-        while let Some(request) = self.requests.front() {
-            let bytes = commit.batch.bytes() + request.batch.bytes();
-            let full =
-                bytes > GROUP_COMMIT_BYTES_MAX || commit.done.len() >= GROUP_COMMIT_REQUESTS_MAX;
-            if full && !commit.done.is_empty() {
-                break;
-            }
-            let request = self.requests.pop_front().expect("looked at above");
-            commit.queue_bytes += request.queue_bytes();
-            commit.sync |= request.sync;
-            commit.done.push(request.done);
-            commit.batch.append(request.batch);
-        }
-        commit
     }
 }
 

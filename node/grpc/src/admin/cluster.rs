@@ -305,7 +305,7 @@ fn check_local_replicas(
     let placed = metadata.replicas_on(cluster_node.me());
     let works = |group: GroupId| {
         let replica = cluster_node.registry().replica(group);
-        replica.is_some_and(|replica| replica.raft().summary().role != Role::Stopped)
+        replica.is_some_and(|replica| replica.raft().role() != Role::Stopped)
     };
     let broken = placed.filter(|(group, _, _)| !works(*group));
     let broken: Vec<_> = broken.map(|(id, record, _)| name_of(metadata, id, record)).collect();

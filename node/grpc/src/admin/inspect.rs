@@ -24,7 +24,7 @@ pub(super) fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, A
             closed.push(name);
             continue;
         };
-        match replica.raft().summary().role {
+        match replica.raft().role() {
             Role::Stopped => closed.push(name),
             Role::Leader => {
                 let own = replica.raft().replica();

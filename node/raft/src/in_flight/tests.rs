@@ -82,7 +82,7 @@ async fn leader_of(followers: [Follower; 2]) -> RaftGroup {
     group.elect().await;
     let moment = Duration::from_millis(200);
     tokio::time::sleep(moment).await;
-    assert_eq!((group.summary().role, group.summary().committed_in_term), (Role::Leader, true));
+    assert_eq!((group.role(), group.summary().committed_in_term), (Role::Leader, true));
     group
 }
 

@@ -93,9 +93,9 @@ impl RaftLogStorage<Types> for LogStore {
             newest_term::put(&mut batch, self.0.group, newest, Some(vote));
         }
         if zoo::is(Bug::VoteNotAwaited) {
-            drop(self.0.queue(batch));
+            drop(self.0.queue(batch, true));
         } else if zoo::is(Bug::VoteNotSynced) {
-            self.0.write_later(batch, Box::new(|| {}));
+            self.0.write_later(batch);
         } else {
             self.0.write_and_wait(batch).await?;
         }
@@ -110,7 +110,7 @@ impl RaftLogStorage<Types> for LogStore {
             let mut batch = WriteBatch::default();
             let value = wire::log_id_to_bytes(&committed);
             row::put(&mut batch, keys::committed(self.0.group), &value);
-            self.0.write_later(batch, Box::new(|| {}));
+            self.0.write_later(batch);
         }
         Ok(())
     }
@@ -164,7 +164,7 @@ impl RaftLogStorage<Types> for LogStore {
             callback.io_completed(result.map_err(io::Error::other));
         });
         let sync = !zoo::is(Bug::EntriesNotSynced);
-        self.0.submit(WriteRequest { batch, sync, done });
+        self.0.submit_before_deferred(WriteRequest { batch, sync, done });
         Ok(())
     }
 
@@ -198,7 +198,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         let mut batch = WriteBatch::default();
         self.0.purge_in(&mut batch, upto);
-        self.0.write_later(batch, Box::new(|| {}));
+        self.0.write_later(batch);
         Ok(())
     }
 }

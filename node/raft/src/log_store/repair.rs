@@ -12,7 +12,8 @@ use futures::future::BoxFuture;
 use node_core::ids::GroupId;
 use node_core::partition::PartitionState;
 
-use super::{GroupLog, Queued, UnrepairedError, invalid_data, newest_term, written};
+use super::writes::{Queued, written};
+use super::{GroupLog, UnrepairedError, invalid_data, newest_term};
 use crate::types::Entry;
 use crate::wire;
 use node_runtime::env::{WorkClass, run_in_place};
@@ -132,7 +133,7 @@ impl GroupLog {
             newest_term::put(&mut batch, self.group, None, None);
         }
         let purged = tail.purged.is_some_and(|purged| index <= purged.index());
-        (tail.truncations == truncations && !purged).then(|| self.queue(batch))
+        (tail.truncations == truncations && !purged).then(|| self.queue(batch, true))
     }
 
     /// Whether the committed entry at `index` fits into this log. Applied entries are committed,

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::*;
+use crate::AppliedRows;
 use crate::types::{Vote, log_id};
 use node_storage::entry::EntryKind;
 use node_storage::log_writer::SyncDelay;
@@ -253,7 +254,7 @@ async fn a_closed_log_rejects_every_write() {
 
     let mut rows = WriteBatch::new();
     row::put(&mut rows, keys::head(GROUP), b"applied");
-    log.write_later(rows, Box::new(|| panic!("it is not stored")));
+    log.write_applied(AppliedRows { rows, stored: Box::new(|| panic!("it is not stored")) });
     let mut store = LogStore(log.clone());
     store.append([entry_at(1, 1, 1)], IOFlushed::noop()).await.expect("queued, or not");
     assert!(store.save_vote(&Vote::new(9, 9)).await.is_err());
@@ -370,4 +371,35 @@ async fn a_follower_that_lags_is_sent_what_one_scan_finds_and_a_client_all_that_
     assert_eq!(log.read(0, 9, 10_000).await.expect("read").len(), 3);
     let for_client = log.read_commands(WorkClass::Client, 0..9, 10_000).await;
     assert_eq!(for_client.expect("read").len(), 4);
+}
+
+#[tokio::test(start_paused = true)]
+async fn applied_rows_are_deferred_until_they_are_large_or_due_or_another_write_follows() {
+    let disk = disk_with(&entries(&[1]), &[]);
+    let log = open(&disk, &[]).await.expect("whole");
+    log.metrics.groups_active.set(1_000_usize);
+    let apply = |bytes| {
+        let mut rows = WriteBatch::new();
+        rows.put(Space::State, keys::head(GROUP), vec![0; bytes].into());
+        log.write_applied(AppliedRows { rows, stored: Box::new(|| {}) });
+    };
+    let stored_bytes = async || {
+        log.write_due_rows();
+        tokio::time::sleep(limits::ROWS_DEFERRED_MAX / 10).await;
+        disk.get(Space::State, &keys::head(GROUP)).expect("memory").map(|head| head.len())
+    };
+    apply(1);
+    LogStore(log.clone()).append([entry_at(1, 1, 1)], IOFlushed::noop()).await.expect("queued");
+    apply(2);
+    assert_eq!(stored_bytes().await, None);
+    log.write_later(WriteBatch::new());
+    assert_eq!(stored_bytes().await, Some(2));
+    apply(limits::ROWS_DEFERRED_BYTES_MAX);
+    assert_eq!(stored_bytes().await, Some(limits::ROWS_DEFERRED_BYTES_MAX));
+    apply(3);
+    tokio::time::sleep(limits::ROWS_DEFERRED_MAX).await;
+    assert_eq!(stored_bytes().await, Some(3));
+    apply(4);
+    log.close();
+    assert_eq!(stored_bytes().await, Some(4));
 }

@@ -29,6 +29,7 @@ impl ClusterNode {
             let observes = self.metadata().settings().observes_latency();
             let own = admission.tick(counters, &self.liveness.peer_loads(), observes);
             self.liveness.set_load(own);
+            self.writer().limit_bulk(admission.sync_bytes_max());
         }
     }
 

@@ -195,7 +195,7 @@ impl ClusterNode {
 
     pub(super) fn leads_metadata(&self) -> bool {
         let replica = self.registry.replica(GroupId::METADATA);
-        replica.is_some_and(|replica| replica.raft().summary().role == Role::Leader)
+        replica.is_some_and(|replica| replica.raft().role() == Role::Leader)
     }
 
     /// This node's entry for the metadata.

@@ -36,7 +36,7 @@ impl ClusterNode {
 
     async fn give_leaderships_away(&self) {
         let led = self.registry.all().into_iter();
-        let led = led.filter(|replica| replica.raft().summary().role == Role::Leader);
+        let led = led.filter(|replica| replica.raft().role() == Role::Leader);
         let metadata = self.metadata();
         let handing_over = led.filter_map(|replica| {
             let to = self.next_leader(&metadata, &replica)?;
@@ -52,7 +52,7 @@ impl ClusterNode {
     /// Transfers each of this node's leaderships to another live replica, if there is one.
     pub async fn hand_over(&self, deadline: Instant) {
         let led = self.registry.all().into_iter();
-        let led = led.filter(|replica| replica.raft().summary().role == Role::Leader);
+        let led = led.filter(|replica| replica.raft().role() == Role::Leader);
         let metadata = self.metadata();
         let handing_over = led.filter_map(|replica| {
             let alive = |node| node != self.node_ctx.me && self.liveness.is_alive(node);
@@ -85,7 +85,7 @@ impl ClusterNode {
             return;
         }
         self.node_ctx.metrics.raft.handed_over.inc();
-        while Instant::now() < deadline && replica.raft().summary().role == Role::Leader {
+        while Instant::now() < deadline && replica.raft().role() == Role::Leader {
             tokio::time::sleep(limits::QUORUM_POLL).await;
         }
     }

@@ -94,7 +94,7 @@ impl ClusterNode {
     pub(super) async fn reopen_stopped_replicas(self: &Arc<Self>) {
         for replica in self.registry.all() {
             tokio::task::consume_budget().await;
-            let stopped = replica.raft().summary().role == Role::Stopped
+            let stopped = replica.raft().role() == Role::Stopped
                 || replica.raft().log().damaged_row().is_some();
             if !stopped || self.node_ctx.writer.failure().is_some() {
                 continue;

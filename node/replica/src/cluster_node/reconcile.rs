@@ -75,9 +75,7 @@ impl ClusterNode {
         for replica in self.registry.all() {
             tokio::task::consume_budget().await;
             let group = replica.local_replica().group;
-            if metadata.groups().contains_key(&group)
-                && replica.raft().summary().role == Role::Leader
-            {
+            if metadata.groups().contains_key(&group) && replica.raft().role() == Role::Leader {
                 self.reconcile_members(&metadata, &mut fresh, &replica).await;
                 moving |= !metadata.groups()[&group].retiring.is_empty();
                 self.forget_deleted_topics(&replica).await;

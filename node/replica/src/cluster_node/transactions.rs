@@ -120,7 +120,7 @@ impl ClusterNode {
         let not_here = || CoordinatorError::NotHere { coordinator };
         let replica = self.registry.replica(coordinator).ok_or_else(not_here)?;
         let table = replica.groups().ok_or_else(not_here)?.clone();
-        if replica.raft().summary().role != Role::Leader {
+        if replica.raft().role() != Role::Leader {
             return Err(RaftGroupError::NotLeader { leader: replica.raft().status().leader }.into());
         }
         let mut queues = self.transaction_queues.lock();

@@ -52,7 +52,10 @@ impl Liveness {
         let mut outage: Option<(Instant, u32)> = None;
         loop {
             let paused_at = Instant::now();
-            let next = paused_at + interval.min(self.time_to_next_timeout());
+            let calm_groups = if last.leaderless == 0 { last.visited } else { 0 };
+            let calm = limits::for_groups(limits::CALM_CHECK_INTERVAL_PER_GROUP, calm_groups);
+            let calm = calm.min(limits::CALM_CHECK_INTERVAL_MAX).min(timing.election / 4);
+            let next = paused_at + interval.max(calm).min(self.time_to_next_timeout());
             let least = limits::for_groups(limits::FAILOVER_PAUSE_PER_GROUP, last.visited);
             tokio::time::sleep(least).await;
             drop(tokio::time::timeout_at(next, self.check_now.notified()).await);
@@ -126,6 +129,7 @@ impl Liveness {
     fn check_group(&self, group: GroupId, round: &mut Round) -> Option<pb::GroupLead> {
         let activity = self.activities.lock().get(&group)?.clone();
         activity.begin_check();
+        activity.raft().log().write_due_rows();
         #[cfg(quipu_zoo)]
         activity.raft().planted_timers(!round.found_dead.is_empty());
         let summary = activity.raft().summary();

@@ -159,7 +159,7 @@ impl Partition {
         if !append.fits_an_entry() {
             return Err(AppendError::TooLarge);
         }
-        if self.raft.summary().role != Role::Leader && !self.raft.is_handing_over() {
+        if self.raft.role() != Role::Leader && !self.raft.is_handing_over() {
             return Err(AppendError::NotLeader { leader: self.raft.status().leader });
         }
         if !is_marker
@@ -285,7 +285,7 @@ impl Worker {
                 // behind them were never proposed, so they can safely be redirected.
                 () = tokio::time::sleep_until(next_role_check), if is_waiting => {
                     next_role_check = Instant::now() + limits::LEADERSHIP_CHECK_INTERVAL;
-                    if self.raft.summary().role != Role::Leader {
+                    if self.raft.role() != Role::Leader {
                         let failure =
                             AppendError::NotLeader { leader: self.raft.status().leader };
                         while !pending.is_empty() {

@@ -71,7 +71,7 @@ impl Partition {
 
     /// Proposes the keys of the next records. `None` on a follower, and after a failure.
     async fn index_next(&self) -> Option<()> {
-        if self.raft.summary().role != Role::Leader {
+        if self.raft.role() != Role::Leader {
             return None;
         }
         let log = |failure: &dyn std::fmt::Display| {

@@ -228,7 +228,7 @@ impl Partition {
     }
 
     pub fn leads(&self) -> bool {
-        self.raft.summary().role == Role::Leader
+        self.raft.role() == Role::Leader
     }
 
     fn check_offset(

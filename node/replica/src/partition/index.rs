@@ -174,6 +174,11 @@ impl OffsetIndex {
         if offset < recent.records.front()?.base_offset {
             return None;
         }
+        // Most lookups are for the newest record, and each step of a search misses the cache.
+        let newest = recent.records.back()?;
+        if offset >= newest.base_offset {
+            return Some(Vec::from_iter((offset < newest.next_offset()).then(|| newest.clone())));
+        }
         let start = recent.records.partition_point(|record| record.next_offset() <= offset);
         let mut run = Vec::new();
         let mut bytes = 0;

@@ -46,7 +46,7 @@ impl Partition {
             ahead.tick(&view.checkpoints, now_ms, at);
             ahead.clone()
         };
-        if self.raft.summary().role != Role::Leader {
+        if self.raft.role() != Role::Leader {
             return;
         }
         // A full disk stops all appends, which is worse than a transfer that begins again.

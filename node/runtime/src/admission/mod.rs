@@ -124,6 +124,17 @@ impl Admission {
         own
     }
 
+    /// The bulk bytes of one sync, behind which an append with a target may have to wait. They take
+    /// at least as long as the sync itself, so the disk keeps half of its throughput or more.
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+    pub fn sync_bytes_max(&self) -> Option<usize> {
+        let State { controller, model, .. } = &*self.0.lock();
+        let target_us = controller.cluster.target_us.filter(|_| !controller.observes)?;
+        let seconds = Duration::from_micros(target_us).as_secs_f64() * limits::BULK_QUEUE_OF_TARGET;
+        let bytes = seconds.max(model.costs.sync) / model.costs.per_byte;
+        Some(limits::BULK_SYNC_BYTES_MIN.max(bytes as usize))
+    }
+
     /// The node's part of `quipu latency`, without its id.
     pub fn report(&self) -> v1::NodeLatency {
         let state = self.0.lock();

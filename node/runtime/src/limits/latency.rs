@@ -8,13 +8,15 @@ pub const ADMISSION_TICK: Duration = Duration::from_millis(100);
 /// The interval that `quipu latency` reports. A topic that is idle for one counts as inactive.
 pub const LATENCY_WINDOW: Duration = Duration::from_secs(10);
 /// The part of a target that a node aims at; the rest is for the client and the connection.
-pub const LATENCY_AIM: f64 = 0.7;
+pub const LATENCY_AIM: f64 = 0.8;
 /// The longest that a small entry of a topic with a target waits for earlier ones.
 pub const URGENT_ENTRY_LINGER: Duration = Duration::from_millis(2);
 /// Work in flight of all bulk flows of a node, as a part of the lowest target.
 pub const BULK_QUEUE_OF_TARGET: f64 = 0.1;
 /// The same without a target, while more than one topic is active.
 pub const BULK_QUEUE_MAX: Duration = Duration::from_millis(5);
+/// Bulk bytes that one sync may always take, also while the learned costs are wrong.
+pub const BULK_SYNC_BYTES_MIN: usize = 32 << 10;
 /// The share that bulk work keeps, whatever the targets need.
 pub const BULK_SHARE_MIN: f64 = 0.05;
 /// The share that catching up and moving replicas keep, on top of the rate of appends.

@@ -48,6 +48,10 @@ pub const HEARTBEAT_SPACING: Duration = Duration::from_millis(2);
 pub const HEARTBEAT_INTERVAL_PER_GROUP: Duration = Duration::from_millis(10);
 /// The least pause between two failover checks, for each replica that the first has visited.
 pub const FAILOVER_PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
+/// While all groups have a leader, checks are this far apart for each visited replica.
+pub const CALM_CHECK_INTERVAL_PER_GROUP: Duration = Duration::from_micros(700);
+/// The longest such interval. A node that falls silent still triggers a check at once.
+pub const CALM_CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// Replicas that a check visits in turn although nothing has happened to them.
 pub const SETTLED_GROUPS_CHECKED: usize = 64;
 /// A periodic job that visits all replicas pauses for at least this long for each.
@@ -56,6 +60,12 @@ pub const SCAN_PAUSE_PER_GROUP: Duration = Duration::from_micros(500);
 pub const URGENT_SCAN_PAUSE_PER_GROUP: Duration = Duration::from_micros(50);
 /// The longest that a commit notice is held: [`HEARTBEAT_SPACING`] for each active leader.
 pub const COMMIT_NOTICE_HELD_MAX: Duration = Duration::from_secs(1);
+/// How long the rows of applied entries wait for those of later ones, for each active leader.
+pub const ROWS_DEFERRED_PER_GROUP: Duration = Duration::from_millis(10);
+/// The longest of that wait. A replica without entries ends it when the monitor next visits it.
+pub const ROWS_DEFERRED_MAX: Duration = Duration::from_secs(3);
+/// The size at which they are written at once: the rows of about ten small entries.
+pub const ROWS_DEFERRED_BYTES_MAX: usize = 4 << 10;
 
 /// Bytes of stored and applied entries that all groups together keep in memory.
 pub const TAILS_BYTES_MAX: usize = 64 << 20;

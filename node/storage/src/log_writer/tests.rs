@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::*;
+use crate::limits::GROUP_COMMIT_BYTES_MAX;
 use crate::memory::{MemoryEngine, MemoryFault};
 use crate::{KeyRange, KeyValue, ScanLimit, Space};
 

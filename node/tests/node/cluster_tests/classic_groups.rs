@@ -144,7 +144,7 @@ async fn members_of_a_classic_group_join_and_survive_a_coordinator_failover() {
     let coordinator = nodes[0].cluster_node().coordinator_of(&group()).expect("a cluster");
     let leads = |node: &TestNode| {
         let replica = node.cluster_node().registry().replica(coordinator);
-        replica.is_some_and(|replica| replica.raft().summary().role == Role::Leader)
+        replica.is_some_and(|replica| replica.raft().role() == Role::Leader)
     };
     let leader_index = nodes.iter().position(leads).expect("one of them leads");
     let caller_before = b.caller();

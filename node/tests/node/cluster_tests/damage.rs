@@ -170,7 +170,7 @@ async fn damaged_metadata_is_restored_from_a_leader_that_it_does_not_list() {
     })
     .await;
     until("it to lead the metadata", async || {
-        let leads = |node: &&TestNode| metadata_of(node).summary().role == Role::Leader;
+        let leads = |node: &&TestNode| metadata_of(node).role() == Role::Leader;
         let leading = nodes[..2].iter().find(leads)?;
         leading.cluster_node().move_leader(GroupId::METADATA, fourth, deadline_in(5)).await.ok()
     })

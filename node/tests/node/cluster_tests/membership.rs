@@ -120,7 +120,7 @@ async fn wait_for_moves(node: &TestNode) {
 fn leads_anything(node: &TestNode) -> bool {
     let cluster_node = node.cluster_node();
     let replicas = cluster_node.registry().all();
-    replicas.iter().any(|replica| replica.raft().summary().role == Role::Leader)
+    replicas.iter().any(|replica| replica.raft().role() == Role::Leader)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

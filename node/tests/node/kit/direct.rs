@@ -145,7 +145,7 @@ pub(crate) async fn leader<'a>(nodes: &'a [TestNode], name: &str, number: u32) -
     until("a leader", async || {
         nodes.iter().find(|node| {
             partition_of(node, name, number)
-                .is_some_and(|partition| partition.raft().summary().role == Role::Leader)
+                .is_some_and(|partition| partition.raft().role() == Role::Leader)
         })
     })
     .await

@@ -59,7 +59,7 @@ impl ClusterNode {
                     drop(self.transaction_queue(group));
                 }
             }
-            if !open.is_empty() && replica.raft().summary().role == Role::Leader {
+            if !open.is_empty() && replica.raft().role() == Role::Leader {
                 all.extend(open.into_iter().map(|transaction| (transaction, group)));
             }
         }
