@@ -71,6 +71,17 @@ def test_the_first_view_is_small_and_shows_a_killed_node(cluster, page):
     expect(page.locator("h1")).to_have_text("The cluster is healthy")
 
 
+def test_a_latency_target_is_plotted_with_its_p99(cluster, page):
+    topic = cluster.topic(1, **{"latency.p99": "900ms"})
+    page.goto(cluster.urls[0])
+    plot = page.locator("section", has=page.get_by_role("heading", name=f"Latency of {topic}"))
+    expect(plot).to_contain_text("target 900 ms")
+    path = f"topics/{topic}/events"
+    until(lambda: cluster.call("POST", path, {}) and re.search(r"p99 \d", plot.inner_text()))
+    cluster.quipu("topic", "set", topic, "latency.p99=")
+    expect(plot).to_have_count(0)
+
+
 def test_the_flights_can_be_explored_by_keyboard(cluster, flights, page):
     page.goto(f"{cluster.urls[1]}/#/topics?name=flights")
     link(page, "flights")

@@ -69,8 +69,9 @@ pub(crate) async fn measure(global: &GlobalArgs, target: &TargetArgs) -> anyhow:
         RECORDS.cost_us(&run(RECORDS).await?)? - append_us[0] - byte_us * RECORDS.bytes();
     let record_us = records_us.max(0.0) / f64::from(RECORDS.batch_records);
     let read = run(READERS).await?;
-    let unread_us = record_us * f64::from(READERS.batch_records) + byte_us * READERS.bytes();
-    let reads_us = (READERS.cost_us(&read)? - append_us[1] - unread_us).max(0.0);
+    let unread_us =
+        append_us[1] + record_us * f64::from(READERS.batch_records) + byte_us * READERS.bytes();
+    let reads_us = (READERS.cost_us(&read)? - unread_us).max(0.0);
     let reads_per_append =
         get(&read, figure::READ_RECORDS_PER_S)? / get(&read, figure::RECORDS_PER_S)?;
     // The log reuses its segments, so a sync follows an overwrite.

@@ -69,7 +69,9 @@ fn targets(report: &Report) -> String {
 
 fn flows(report: &Report) -> String {
     let mut columns = vec![Text("other work")];
-    columns.extend(["node", "bytes", "share", "limit", "held back", "mean wait"].map(Number));
+    let held =
+        if report.nodes.iter().any(|node| node.observes) { "would wait" } else { "held back" };
+    columns.extend(["node", "bytes", "share", "limit", held, "mean wait"].map(Number));
     columns.push(Text("for"));
     let tightest = active_targets(report).max_by_key(|(_, it)| {
         it.p99_us.saturating_mul(1_000) / it.unreachable_p99_us.unwrap_or(it.target_us).max(1)

@@ -9,6 +9,7 @@ mod model;
 use std::path::Path;
 
 use anyhow::{Context as _, bail, ensure};
+use quipu_batch::BATCH_BYTES_MAX;
 use serde_json::{Value, json};
 
 pub(crate) use self::args::PlanArgs;
@@ -17,6 +18,7 @@ use self::model::{Model, Plan};
 use crate::args::{GlobalArgs, OutputForm, TargetArgs};
 use crate::bench::{calibration, number};
 use crate::failure::{CommandError, usage};
+use crate::input::text_file;
 use crate::interrupts::Interrupts;
 use crate::output::table::{Column, table};
 use crate::output::{print, print_json};
@@ -27,8 +29,14 @@ pub(crate) async fn run(global: &GlobalArgs, args: PlanArgs) -> anyhow::Result<(
     if hosts.node_count.is_some_and(|count| count < load.replicas) {
         return usage(format!("{0} replicas need a --node-count of {0} or more", load.replicas));
     }
+    if load.record_bytes * load.batch_records > BATCH_BYTES_MAX as f64 {
+        let mib = BATCH_BYTES_MAX >> 20;
+        return usage(format!(
+            "an append has at most {mib} MiB; lower --record-bytes or --batch-records"
+        ));
+    }
     let measured = match &args.machine {
-        Some(file) => read(file).or_else(|error| {
+        Some(file) => read(file).await.or_else(|error| {
             usage(format!("can't use {} as an earlier plan in JSON: {error:#}", file.display()))
         })?,
         None => {
@@ -60,16 +68,16 @@ pub(crate) async fn run(global: &GlobalArgs, args: PlanArgs) -> anyhow::Result<(
     }
     if !plan.short_of.is_empty() {
         bail!(
-            "not enough {} for a year of this load; try larger hosts or batches, or more \
-             partitions on more nodes",
+            "not enough {} for a year of this load; try a shorter --retention, larger hosts or \
+             batches, or more partitions on more nodes",
             plan.short_of.join(" and ")
         );
     }
     Ok(())
 }
 
-fn read(file: &Path) -> anyhow::Result<Machine> {
-    let earlier: Value = serde_json::from_slice(&std::fs::read(file)?)?;
+async fn read(file: &Path) -> anyhow::Result<Machine> {
+    let earlier: Value = serde_json::from_str(&text_file::read(file).await?)?;
     let machine = earlier.get("machine").context("it has no key `machine`")?;
     let machine: Machine = serde_json::from_value(machine.clone())?;
     ensure!(machine.is_valid(), "a figure of its machine is out of range");

@@ -121,6 +121,9 @@ impl Model {
                 repair_days * 24.0
             ),
         ];
+        if self.load.retention_days.is_none() {
+            all.push("Records are kept for ever; see --retention.".to_owned());
+        }
         if partitions > PARTITIONS[2] {
             all.push(format!("Costs are extrapolated from {} partitions.", PARTITIONS[2]));
         }
@@ -185,14 +188,14 @@ impl Model {
     }
 
     /// The time that an append takes of the busiest host's processor, if a replica spends
-    /// `append_us` on it and `records_us` on its records. Readers add to the latter.
+    /// `append_us` on it and `records_us` on its records. Readers add to both.
     fn processor_s(&self, nodes: u32, append_us: f64, records_us: f64) -> f64 {
         let share = self.host_share(nodes);
         let usable = share * f64::from(self.load.partitions) * REPLICA_CORES_MAX;
         // The ratio was measured with three replicas, and a read costs the same with any number.
         let reads = f64::from(self.load.readers) * self.machine.read_ratio * 3.0
             / f64::from(self.load.replicas);
-        let replica_us = append_us + records_us * (1.0 + reads);
+        let replica_us = (append_us + records_us) * (1.0 + reads);
         share * replica_us / 1e6 / usable.min(self.machine.cores * BUSY_MAX)
     }
 
@@ -230,7 +233,8 @@ impl Model {
             + self.append_bytes() / machine.disk_bytes_per_s
             + self.hops() * hop_s;
         let records_us = load.batch_records * machine.record_us;
-        let busy = self.appends_per_s() * self.processor_s(nodes, machine.append_us[1], records_us);
+        let append_us = machine.append_us_at(load.partitions);
+        let busy = self.appends_per_s() * self.processor_s(nodes, append_us, records_us);
         let spread = (f64::from(load.partitions) / f64::from(PARTITIONS[1])).min(1.0);
         (base_s + machine.contention_ms / 1e3 * busy * spread) / (1.0 - utilisation)
     }
@@ -320,7 +324,7 @@ mod tests {
         for (flags, bottleneck, rate_max) in [
             ("-p 1 --record-bytes 100 --readers 0", "processor", 100_000.0),
             ("-p 1 --record-bytes 100 --readers 0 --one-host", "processor", 33_333.0),
-            ("-p 4 --readers 12", "processor", 25_000.0),
+            ("-p 4 --readers 12", "processor", 15_625.0),
             ("-p 64 --readers 0 --node-count 6", "processor", 25_000.0),
             ("-p 1 --record-bytes 1MB", "disk speed", 100.0),
             ("-p 1 --record-bytes 1MB --readers 23", "network", 50.0),
@@ -336,18 +340,18 @@ mod tests {
     fn latency_grows_with_the_rate_and_has_no_value_above_the_highest() {
         assert_near(plan("--rate 1 -p 1").p50_ms.unwrap(), 1.0 + 0.5 + 2.0 * 0.2 + 0.03);
         let at = |rate| plan(&format!("--rate {rate} -p 16 --node-count 3")).p50_ms;
-        let latencies = [1, 1_000, 6_000, 23_800].map(|rate| at(rate).unwrap());
+        let latencies = [1, 1_000, 6_000, 19_990].map(|rate| at(rate).unwrap());
         assert!(latencies.is_sorted() && latencies[3] > 1_000.0, "{latencies:?}");
-        assert_eq!(at(23_820), None);
+        assert_eq!(at(20_010), None);
     }
 
     #[test]
     fn nodes_are_added_until_the_load_fits_unless_that_does_not_help() {
-        assert_eq!(plan("--rate 14000 -p 16").nodes, 3);
-        assert_eq!(plan("--rate 14000 -p 16 --growth 100").nodes, 6);
+        assert_eq!(plan("--rate 11800 -p 16").nodes, 3);
+        assert_eq!(plan("--rate 11800 -p 16 --growth 100").nodes, 6);
         assert_eq!(plan("--rate 1 --record-bytes 1MB --retention 1d --disk-bytes 60GB").nodes, 6);
         let short = plan("--rate 1000000 -p 1 --disk-bytes 1TB --memory-bytes 1MB");
-        assert_eq!((short.nodes, short.short_of), (3, vec!["disk speed", "disk space", "memory"]));
+        assert_eq!((short.nodes, short.short_of), (3, vec!["processor", "disk space", "memory"]));
     }
 
     #[test]

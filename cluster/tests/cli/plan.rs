@@ -19,7 +19,7 @@ fn plan(machine: &str, flags: &str) -> Output {
 fn a_plan_in_json_is_the_machine_of_the_next() {
     let first = String::from_utf8(plan(MACHINE, "--rate 2000 --cores 8 -o json").stdout).unwrap();
     assert_eq!(serde_json::from_str::<Value>(&first).unwrap()["plan"]["nodes"], 3);
-    let next = plan(&first, "--rate 2000");
+    let next = plan(&format!("\u{feff}{first}"), "--rate 2000");
     assert!(next.status.success(), "{next:?}");
     assert!(String::from_utf8_lossy(&next.stdout).contains("A host has 8 cores"), "{next:?}");
 }
@@ -32,6 +32,7 @@ fn bad_input_and_a_load_that_does_not_fit_fail_with_a_reason() {
         (MACHINE, "--rate 1 --retention 7", 2, "expected a time"),
         (MACHINE, "--rate 1 --disk-bytes infTB", 2, "expected 1 B"),
         (MACHINE, "--rate 1 --node-count 2", 2, "3 replicas need"),
+        (MACHINE, "--rate 1 --record-bytes 100MB", 2, "at most 32 MiB"),
         ("[]", "--rate 1", 2, "no key `machine`"),
         (&MACHINE.replace("3e8", "0"), "--rate 1", 2, "out of range"),
         (MACHINE, "--rate 1000 --disk-bytes 1TB", 1, "not enough disk space"),

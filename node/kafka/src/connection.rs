@@ -35,7 +35,7 @@ pub(super) struct Peer {
 /// A request whose response is not written yet.
 struct InFlight {
     pending: PendingResponse,
-    /// The permits that the request holds until its response is written.
+    /// The permits that the request holds, at most until its response is written.
     permits: Vec<Permit>,
     /// The request is small and waits for other clients, so it releases its permits early: a
     /// rebalance of thousands of members must not block all other requests.

@@ -36,6 +36,7 @@ use node_core::zoo::{self, Bug};
 use openraft::EntryPayload;
 use parking_lot::{Mutex, MutexGuard};
 
+use super::state_machine::AppliedRows;
 use super::tail::{NewestTerm, Tail, payload_bytes};
 use super::types::{Entry, LogId, Vote, term_of};
 use super::wire;
@@ -75,7 +76,9 @@ pub struct GroupLog {
 #[derive(Default)]
 struct WriteState {
     closed: bool,
-    deferred: Option<writes::DeferredRows>,
+    deferred: Option<AppliedRows>,
+    /// A timer runs, which will queue the deferred rows.
+    is_deferring: bool,
     /// Whether damaged entries are fetched from other replicas. Otherwise reading them fails.
     repairs: bool,
     unrepaired: Option<UnrepairedError>,

@@ -116,8 +116,8 @@ impl Machine {
         Ok(Applied::Nothing)
     }
 
-    /// Queues the rows, publishes the effects to readers, and only then responds to the proposers,
-    /// so that they can read their own writes.
+    /// Passes the rows to the log, publishes the effects to readers, and only then responds to the
+    /// proposers, so that they can read their own writes.
     fn finish(&mut self, responses: &mut Responses) {
         if let Some(applied) = self.state().take_rows() {
             self.log.write_applied(applied);

@@ -94,7 +94,8 @@ pub const SCRAPE_FILES_MAX: usize = 100_000;
 // Client requests.
 
 /// Concurrent client requests over all connections; further ones get OVERLOADED. Enough for a
-/// thousand consumers that each wait on ten partitions.
+/// thousand consumers that each wait on ten partitions. Small Produce requests deep in a Kafka
+/// connection's queue count only against that connection's limit.
 pub const CALLS_AT_ONCE_MAX: usize = 10_000;
 /// Open client streams (append, follow); further ones get OVERLOADED.
 pub const STREAMS_OPEN_MAX: usize = 10_000;
@@ -344,7 +345,7 @@ pub const LAG_REPORTED_MAX: Duration = Duration::from_secs(10);
 pub const UNKNOWN_PEERS_MAX: usize = 64;
 /// Nodes listed as unreachable in one node heartbeat.
 pub const UNREACHABLE_MAX: usize = 64;
-/// How often the failover monitor checks all local replicas.
+/// How often the failover monitor checks the local replicas, unless many are active.
 pub const FAILOVER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A group that is idle for this long is quiesced.
 pub const QUIESCE_AFTER: Duration = Duration::from_secs(5);

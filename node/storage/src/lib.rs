@@ -8,8 +8,8 @@
 //! - [`rocks`]: RocksDB, the row store of a real node.
 //! - [`memory`]: replaces RocksDB in simulations, with power cuts and injected disk faults.
 //!
-//! Raft's writes (votes, entries, truncations) go through [`log_writer`] only. It orders the writes
-//! of all groups in one queue and commits many of them with one fsync, within [`limits`].
+//! Raft's writes (votes, entries, truncations) go through [`log_writer`] only. It keeps the order
+//! of each group's writes, and commits those of many groups with one fsync, within [`limits`].
 //!
 //! The other modules define what is stored:
 //!

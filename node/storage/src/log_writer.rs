@@ -194,6 +194,11 @@ impl LogWriter {
         self.handle.shared.queue().bytes > 0
     }
 
+    /// The number of requests that wait for the next commit.
+    pub fn queued(&self) -> usize {
+        self.handle.shared.queue().requests.len()
+    }
+
     /// The writer's counters, for the metrics.
     pub fn stats(&self) -> LogWriterStats {
         let shared = &self.handle.shared;

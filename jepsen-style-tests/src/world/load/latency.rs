@@ -22,7 +22,7 @@ const INTERVALS: usize = 5;
 /// The time of a sync in milliseconds, the bytes in a second, and the least part of those that the
 /// bulk producer must get. A sync of 60 ms makes the target unreachable.
 const DISKS: [(u64, u32, f64); 4] =
-    [(1, 8_000_000, 0.6), (3, 3_000_000, 0.3), (60, 8_000_000, 0.15), (1, 8_000_000, 0.6)];
+    [(1, 8_000_000, 0.6), (3, 3_000_000, 0.5), (60, 8_000_000, 0.15), (1, 8_000_000, 0.6)];
 
 #[derive(Default)]
 struct Measured {

@@ -9,7 +9,6 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::AppliedRows;
 use crate::types::{Vote, log_id};
 use node_storage::entry::EntryKind;
 use node_storage::log_writer::SyncDelay;
@@ -374,24 +373,27 @@ async fn a_follower_that_lags_is_sent_what_one_scan_finds_and_a_client_all_that_
 }
 
 #[tokio::test(start_paused = true)]
-async fn applied_rows_are_deferred_until_they_are_large_or_due_or_another_write_follows() {
+async fn under_load_rows_are_deferred_until_they_are_large_or_due_or_another_write_follows() {
     let disk = disk_with(&entries(&[1]), &[]);
     let log = open(&disk, &[]).await.expect("whole");
-    log.metrics.groups_active.set(1_000_usize);
+    let fill_queue =
+        || (0..limits::WRITER_BACKLOG_MIN).for_each(|_| log.write_later(WriteBatch::new()));
     let apply = |bytes| {
         let mut rows = WriteBatch::new();
         rows.put(Space::State, keys::head(GROUP), vec![0; bytes].into());
         log.write_applied(AppliedRows { rows, stored: Box::new(|| {}) });
     };
     let stored_bytes = async || {
-        log.write_due_rows();
         tokio::time::sleep(limits::ROWS_DEFERRED_MAX / 10).await;
         disk.get(Space::State, &keys::head(GROUP)).expect("memory").map(|head| head.len())
     };
+    apply(9);
+    assert_eq!(stored_bytes().await, Some(9), "there is no backlog");
+    fill_queue();
     apply(1);
     LogStore(log.clone()).append([entry_at(1, 1, 1)], IOFlushed::noop()).await.expect("queued");
     apply(2);
-    assert_eq!(stored_bytes().await, None);
+    assert_eq!(stored_bytes().await, Some(9));
     log.write_later(WriteBatch::new());
     assert_eq!(stored_bytes().await, Some(2));
     apply(limits::ROWS_DEFERRED_BYTES_MAX);
@@ -399,6 +401,7 @@ async fn applied_rows_are_deferred_until_they_are_large_or_due_or_another_write_
     apply(3);
     tokio::time::sleep(limits::ROWS_DEFERRED_MAX).await;
     assert_eq!(stored_bytes().await, Some(3));
+    fill_queue();
     apply(4);
     log.close();
     assert_eq!(stored_bytes().await, Some(4));

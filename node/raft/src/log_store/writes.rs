@@ -1,14 +1,14 @@
 //! Passes a group's writes to the log writer, in order.
 //!
-//! One exception: small rows of applied entries are deferred, and new entries overtake them. Most
-//! of those rows are overwritten by the next entry, so the store gets only the last version. A
-//! crash loses nothing by that, because a restart applies the entries again.
+//! One exception: under load, small rows of applied entries are deferred, and new entries overtake
+//! them. The next entry overwrites most of those rows, so the store gets only the last version.
+//! After a crash, the entries are applied again as soon as a leader confirms their commit.
 
 use std::io;
+use std::sync::Arc;
 
 use node_core::cause::Cause;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use super::{GroupLog, WriteState};
 use crate::state_machine::AppliedRows;
@@ -19,43 +19,33 @@ use node_storage::{StorageError, WriteBatch};
 
 pub(super) type Queued = oneshot::Receiver<Result<(), StorageError>>;
 
-pub(super) struct DeferredRows {
-    applied: AppliedRows,
-    until: Instant,
-}
-
 impl GroupLog {
-    /// Queues or defers the rows of applied entries. With many active groups each has fewer
-    /// entries, so its rows wait longer.
-    pub(crate) fn write_applied(&self, mut applied: AppliedRows) {
-        let leaders = usize::try_from(self.metrics.groups_active.get()).unwrap_or(usize::MAX);
-        let wait = limits::for_groups(limits::ROWS_DEFERRED_PER_GROUP, leaders);
-        let now = Instant::now();
-        let mut until = now + wait.min(limits::ROWS_DEFERRED_MAX);
+    /// Queues or defers the rows of applied entries.
+    pub(crate) fn write_applied(self: &Arc<Self>, mut applied: AppliedRows) {
         let mut state = self.write_state();
         if let Some(earlier) = state.deferred.take() {
-            let later = std::mem::replace(&mut applied.rows, earlier.applied.rows);
+            let later = std::mem::replace(&mut applied.rows, earlier.rows);
             applied.rows.append(later);
-            until = earlier.until;
         }
         let is_large = applied.rows.bytes() >= limits::ROWS_DEFERRED_BYTES_MAX;
-        state.deferred = Some(DeferredRows { applied, until });
-        if is_large || until <= now {
+        state.deferred = Some(applied);
+        if is_large || !(state.is_deferring || self.writer.queued() >= limits::WRITER_BACKLOG_MIN) {
             self.queue_deferred(&mut state);
-        }
-    }
-
-    /// Queues the deferred rows if their time is over. The failover monitor calls it.
-    pub fn write_due_rows(&self) {
-        let mut state = self.write_state();
-        if state.deferred.as_ref().is_some_and(|deferred| deferred.until <= Instant::now()) {
-            self.queue_deferred(&mut state);
+        } else if !std::mem::replace(&mut state.is_deferring, true) {
+            let log = Arc::downgrade(self);
+            tokio::spawn(async move {
+                tokio::time::sleep(limits::ROWS_DEFERRED_MAX).await;
+                let Some(log) = log.upgrade() else { return };
+                let mut state = log.write_state();
+                state.is_deferring = false;
+                log.queue_deferred(&mut state);
+            });
         }
     }
 
     fn queue_deferred(&self, state: &mut WriteState) {
         let Some(deferred) = state.deferred.take().filter(|_| !state.closed) else { return };
-        let AppliedRows { rows: mut batch, stored } = deferred.applied;
+        let AppliedRows { rows: mut batch, stored } = deferred;
         // A larger batch is mostly of one entry, and has few such rows.
         if batch.bytes() < 2 * limits::ROWS_DEFERRED_BYTES_MAX {
             batch.drop_overwritten();

@@ -129,7 +129,6 @@ impl Liveness {
     fn check_group(&self, group: GroupId, round: &mut Round) -> Option<pb::GroupLead> {
         let activity = self.activities.lock().get(&group)?.clone();
         activity.begin_check();
-        activity.raft().log().write_due_rows();
         #[cfg(quipu_zoo)]
         activity.raft().planted_timers(!round.found_dead.is_empty());
         let summary = activity.raft().summary();

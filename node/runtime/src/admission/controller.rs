@@ -20,6 +20,10 @@ const GROWTH: f64 = 1.003;
 /// More growth for each part of the aim by which the recent peak is below [`PEAK_NEAR`].
 const HEADROOM_GROWTH: f64 = 0.07;
 const PEAK_NEAR: f64 = 0.8;
+/// The least such growth after [`CALM_TICKS`] without a late append: the peak may be near the aim
+/// however little bulk work there is, as when one batch takes that long.
+const CALM_GROWTH: f64 = 0.02;
+const CALM_TICKS: u32 = 30;
 /// What is left of that peak after a tick with appends.
 const PEAK_KEPT: f64 = 0.97;
 
@@ -41,6 +45,8 @@ pub(super) struct Controller {
     usage: Usage,
     /// The part of the recent ticks that were late.
     late_ticks: f64,
+    /// Ticks with appends since the last late one.
+    calm_ticks: u32,
     /// The slowest recent append, as a part of the aim.
     peak: f64,
     /// The signals of all nodes, merged.
@@ -100,6 +106,7 @@ impl Controller {
         self.late_ticks += CUT_MIN / CUT_MAX * (f64::from(is_late) - self.late_ticks);
         if cluster.slowest > 0.0 {
             self.peak = cluster.slowest.min(1.0).max(self.peak * PEAK_KEPT);
+            self.calm_ticks = if is_late { 0 } else { self.calm_ticks.saturating_add(1) };
         }
         // A step shows only in later appends, so with a high target several ticks make one.
         let delay = Duration::from_micros(cluster.target_us()).saturating_mul(2);
@@ -114,7 +121,8 @@ impl Controller {
         } else if share >= most {
             share * (1.0 - CUT_MIN)
         } else {
-            share * (GROWTH + HEADROOM_GROWTH * (PEAK_NEAR - self.peak).max(0.0) / ticks)
+            let least = if self.calm_ticks > CALM_TICKS { CALM_GROWTH } else { 0.0 };
+            share * (GROWTH + least.max(HEADROOM_GROWTH * (PEAK_NEAR - self.peak)) / ticks)
         };
         self.share = cluster.target_us.map(|_| next.max(limits::BULK_SHARE_MIN / usage.flows()));
         (self.cluster, self.usage) = (cluster, usage);

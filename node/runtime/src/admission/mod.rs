@@ -182,8 +182,12 @@ impl State {
                 appends += f64::from(requests);
                 let mut signal = LoadSignal { topics: vec![hash(flow)], ..LoadSignal::default() };
                 if let Some(target) = &mut state.target {
+                    let was_reachable = target.unreachable().is_none();
                     (signal.late, signal.slowest) =
                         target.end_tick(self.controller.cluster.can_yield);
+                    if let Some(p99) = target.unreachable().filter(|_| was_reachable) {
+                        tracing::warn!(topic = flow.topic, ?p99, "a latency target is unreachable");
+                    }
                     signal.target_us = Some(micros(target.unreachable().unwrap_or(target.p99)));
                 }
                 merge(&mut own, &signal);

@@ -60,10 +60,10 @@ pub const SCAN_PAUSE_PER_GROUP: Duration = Duration::from_micros(500);
 pub const URGENT_SCAN_PAUSE_PER_GROUP: Duration = Duration::from_micros(50);
 /// The longest that a commit notice is held: [`HEARTBEAT_SPACING`] for each active leader.
 pub const COMMIT_NOTICE_HELD_MAX: Duration = Duration::from_secs(1);
-/// How long the rows of applied entries wait for those of later ones, for each active leader.
-pub const ROWS_DEFERRED_PER_GROUP: Duration = Duration::from_millis(10);
-/// The longest of that wait. A replica without entries ends it when the monitor next visits it.
-pub const ROWS_DEFERRED_MAX: Duration = Duration::from_secs(3);
+/// Requests in the log writer's queue from which a group defers the rows of applied entries.
+pub const WRITER_BACKLOG_MIN: usize = 4;
+/// For how long. A replica that crashes and then finds no leader does not serve those entries.
+pub const ROWS_DEFERRED_MAX: Duration = Duration::from_secs(1);
 /// The size at which they are written at once: the rows of about ten small entries.
 pub const ROWS_DEFERRED_BYTES_MAX: usize = 4 << 10;
 

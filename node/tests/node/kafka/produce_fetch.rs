@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::InitProducerIdRequest;
+use kafka_protocol::messages::{FetchRequest, InitProducerIdRequest, ProduceRequest};
 use node::version::Release;
 use quipu_batch::{
     BatchBuilder, Compression, Header, ProducerIdentity, Record, content, decode, split,
@@ -13,7 +13,7 @@ use tonic::Status;
 
 use crate::kafka::partitions::make_topic;
 use crate::kit::TOPIC;
-use crate::kit::kafka::{fetch, node_with_topic, single_node};
+use crate::kit::kafka::{fetch, node_with_topic, produce, single_node};
 
 const CODECS: [Compression; 5] = [
     Compression::None,
@@ -137,4 +137,21 @@ async fn a_fetch_returns_the_requested_offset_whether_it_is_sequential_or_a_seek
         assert_eq!(found, [u64::try_from(offset).unwrap()]);
     }
     node.stop_and_close().await;
+}
+
+#[tokio::test]
+async fn pipelined_appends_are_answered_in_order_before_a_later_fetch_waits() {
+    let (node, mut client) = node_with_topic().await;
+    for _ in 0..600 {
+        client.send(9, &produce(batch(Compression::None, None))).await;
+    }
+    client.send(12, &fetch(1_800).with_min_bytes(1).with_max_wait_ms(600_000)).await;
+    for sent in 0..600 {
+        let response = client.receive::<ProduceRequest>().await;
+        assert_eq!(response.responses[0].partition_responses[0].base_offset, 3 * sent);
+    }
+    // Had the last responses waited for the fetch, it would have ended empty.
+    node.log().append(append(batch(Compression::None, None))).await.unwrap();
+    let mut fetched = client.receive::<FetchRequest>().await;
+    assert_eq!(contents(fetched.responses[0].partitions.remove(0).records.unwrap()).len(), 1);
 }
