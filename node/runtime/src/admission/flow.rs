@@ -12,6 +12,7 @@ use super::costs::Costs;
 use super::target::Target;
 use super::{Admission, Work, micros};
 use crate::limits;
+use crate::metrics::GaugeMetric;
 
 /// The weight of the newest value in a flow's moving averages.
 const NEWEST: f64 = 0.3;
@@ -24,6 +25,7 @@ pub struct Flow {
     admission: Weak<Admission>,
     pub(super) state: Mutex<FlowState>,
     waiting: tokio::sync::Mutex<()>,
+    waiters: GaugeMetric,
     changed: Notify,
 }
 
@@ -47,6 +49,8 @@ pub(super) struct FlowState {
     pub(super) usage: f64,
     tokens: f64,
     refilled_at: Instant,
+    /// The time by which all waiting requests must have started.
+    last_deadline: Instant,
     tick: u64,
     /// Work admitted in this tick and in the last. Older work does not count, so a partition
     /// without a majority can't block the others of its topic.
@@ -71,8 +75,8 @@ pub struct Permit {
 impl Flow {
     pub(super) fn new(work: Work, topic: &str, admission: Weak<Admission>) -> Self {
         let state = Mutex::new(FlowState::idle(None, 0));
-        let (waiting, changed) = Default::default();
-        Self { work, topic: topic.to_owned(), admission, state, waiting, changed }
+        let (waiting, waiters, changed) = Default::default();
+        Self { work, topic: topic.to_owned(), admission, state, waiting, waiters, changed }
     }
 
     /// Sets the topic's `latency.p99`.
@@ -95,7 +99,7 @@ impl Flow {
         let is_held = wait.is_some() || self.waiting.try_lock().is_err();
         let mut _first_in_line = None;
         if is_held && is_enforced {
-            _first_in_line = Box::pin(timeout(wait_max, self.wait())).await.ok();
+            _first_in_line = Box::pin(timeout(wait_max, self.wait(asked_at + wait_max))).await.ok();
         }
         let admitted_at = if is_held { Instant::now() } else { asked_at };
         let mut state = self.state.lock();
@@ -131,12 +135,27 @@ impl Flow {
         self.state.lock().allowance.filter(|allowance| allowance.is_enforced)?.share
     }
 
-    async fn wait(self: &Arc<Self>) -> tokio::sync::MutexGuard<'_, ()> {
+    /// Waits until the limits allow work. If they are too low to admit all waiting requests in
+    /// time, those start evenly spaced: at their deadlines they would start in bursts.
+    async fn wait(self: &Arc<Self>, deadline: Instant) -> tokio::sync::MutexGuard<'_, ()> {
+        let _counted = self.waiters.hold(1);
+        {
+            let mut state = self.state.lock();
+            state.last_deadline = state.last_deadline.max(deadline);
+        }
         let first_in_line = self.waiting.lock().await;
+        let first_since = Instant::now();
         loop {
             let changed = self.changed.notified();
-            let (Some(wait), true) = self.check(Instant::now()) else { return first_in_line };
-            drop(timeout(wait, changed).await);
+            let now = Instant::now();
+            let waiters = u32::try_from(self.waiters.get()).unwrap_or(u32::MAX).max(1);
+            let due = first_since + (self.state.lock().last_deadline - first_since) / waiters;
+            match self.check(now) {
+                (Some(wait), true) if now < due => {
+                    drop(timeout(wait.min(due - now), changed).await)
+                }
+                _ => return first_in_line,
+            }
         }
     }
 
@@ -167,6 +186,7 @@ impl FlowState {
             usage: 0.0,
             tokens: 0.0,
             refilled_at: Instant::now(),
+            last_deadline: Instant::now(),
             tick,
             in_flight: [0.0; 2],
             measured_cost: limits::BULK_BURST.as_secs_f64(),

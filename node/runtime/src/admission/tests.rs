@@ -109,3 +109,17 @@ fn the_costs_follow_a_disk_that_changes_speed_within_four_seconds() {
         assert!(errors.iter().all(|error| error.abs() < 0.1), "{errors:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn requests_that_no_limit_admits_in_time_start_evenly_spaced() {
+    let flow = node(missed_target(), false).await.flow(Work::Append, "bulk");
+    let starts = futures::future::join_all((0..6).map(async |_| {
+        let _permit = flow.admit(100 * BYTES).await;
+        Instant::now()
+    }))
+    .await;
+    assert!(
+        starts.windows(2).all(|pair| pair[1] - pair[0] == limits::BULK_WAIT_MAX / 5),
+        "{starts:?}"
+    );
+}
