@@ -32,7 +32,7 @@ use super::transfer::Transfers;
 use super::types::{ReplicaNode, Snapshot, Types, Vote};
 use super::wire::{self, MalformedError};
 use crate::peer::{Lane, PeerError, PeerLink, Peers};
-use node_runtime::admission::Flow;
+use node_runtime::admission::{Flow, Permit};
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 use node_runtime::run_queue::TaskGroup;
@@ -86,11 +86,9 @@ impl Network {
         }
     }
 
-    pub(super) async fn admit_recovery(&self, bytes: usize) {
-        if let Some(flow) = self.recovery.as_ref().filter(|_| bytes >= limits::BULK_READ_BYTES_MIN)
-        {
-            self.peers.admit_recovery(flow, bytes).await;
-        }
+    pub(super) async fn admit_recovery(&self, bytes: usize) -> Option<Permit> {
+        let flow = self.recovery.as_ref().filter(|_| bytes >= limits::BULK_READ_BYTES_MIN)?;
+        self.peers.admit_recovery(flow, bytes).await
     }
 
     /// Whether the remote `replica` still follows the leader that `vote` names.

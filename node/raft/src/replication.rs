@@ -21,6 +21,7 @@ use super::purge_guard::PurgeGuard;
 use super::types::Types;
 use super::{tail, wire};
 use crate::peer::{Lane, Pacing, Reply, payload_bytes};
+use node_runtime::admission::Permit;
 use node_runtime::limits;
 
 type Request = AppendEntriesRequest<Types>;
@@ -78,18 +79,24 @@ fn doubled(first: Duration, times: u32) -> Duration {
     wait - wait * percent / 100
 }
 
+/// Counts an append against the limits of the follower's node and of this node's recovery.
+struct CatchUpPermit {
+    _slot: OwnedSemaphorePermit,
+    _admitted: Option<Permit>,
+}
+
 /// An append that awaits its response.
 struct Sent {
     reply: Reply,
     bytes: usize,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<CatchUpPermit>,
 }
 
 struct Pipeline<'r> {
     route: &'r Route,
     pacing: Arc<Pacing>,
     /// `None` after the last request.
-    requests: Option<BoxStream<'r, (Request, Option<OwnedSemaphorePermit>)>>,
+    requests: Option<BoxStream<'r, (Request, Option<CatchUpPermit>)>>,
     has_started: bool,
     guard: PurgeGuard,
     lane: Lane,
@@ -135,7 +142,7 @@ fn paced<'r>(
     route: &'r Route,
     pacing: Arc<Pacing>,
     requests: BoxStream<'static, Request>,
-) -> impl Stream<Item = (Request, Option<OwnedSemaphorePermit>)> + Send + 'r {
+) -> impl Stream<Item = (Request, Option<CatchUpPermit>)> + Send + 'r {
     let start = (requests, pacing, route.progress.0.lock().matched_end);
     futures::stream::unfold(start, move |(mut requests, pacing, next)| async move {
         let cached = route.network.log.cached_range();
@@ -161,12 +168,13 @@ async fn with_permit(
     route: &Route,
     pacing: &Pacing,
     requests: &mut BoxStream<'static, Request>,
-) -> Option<(Request, Option<OwnedSemaphorePermit>)> {
+) -> Option<(Request, Option<CatchUpPermit>)> {
     let permit = pacing.catch_up_permit().await;
     if let Ok(request) = timeout(limits::CATCH_UP_READ_WITHIN, requests.next()).await {
         let request = request?;
         let bytes = request.entries.iter().map(tail::payload_bytes).sum();
-        route.network.admit_recovery(bytes).await;
+        let admitted = route.network.admit_recovery(bytes).await;
+        let permit = permit.map(|slot| CatchUpPermit { _slot: slot, _admitted: admitted });
         return Some((request, permit));
     }
     // There is nothing to send after all, as after a snapshot.
@@ -225,11 +233,7 @@ impl Pipeline<'_> {
         }
     }
 
-    fn send(
-        &mut self,
-        request: &Request,
-        permit: Option<OwnedSemaphorePermit>,
-    ) -> Result<(), RpcError> {
+    fn send(&mut self, request: &Request, permit: Option<CatchUpPermit>) -> Result<(), RpcError> {
         #[cfg(quipu_zoo)]
         self.planted.note(request);
         // Appends on two connections could overtake each other.

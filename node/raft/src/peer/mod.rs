@@ -31,7 +31,7 @@ pub(crate) use link::Lane;
 pub use link::PeerLink;
 pub use pacing::Pacing;
 
-use node_runtime::admission::Flow;
+use node_runtime::admission::{Flow, Permit};
 use node_runtime::env::Network;
 
 /// Every other node that this one knows, and how to reach it.
@@ -107,10 +107,11 @@ impl Peers {
 
     /// Waits for the turn of `bytes` for a replica that catches up. While a node is down nothing
     /// waits, because appends may need that replica for their majority.
-    pub(crate) async fn admit_recovery(&self, flow: &Arc<Flow>, bytes: usize) {
-        if !self.known().values().any(|peer| peer.link.pacing().is_down()) {
-            flow.admit(bytes).await;
+    pub(crate) async fn admit_recovery(&self, flow: &Arc<Flow>, bytes: usize) -> Option<Permit> {
+        if self.known().values().any(|peer| peer.link.pacing().is_down()) {
+            return None;
         }
+        Some(flow.admit(bytes).await)
     }
 
     /// The link to a known node.

@@ -148,7 +148,8 @@ impl Controller {
             // A replica catches up only if it gets its entries faster than they are appended.
             Work::Recovery => {
                 let share = |share: f64| share.max(limits::RECOVERY_SHARE_MIN) + self.usage.appends;
-                (self.share.map(share), None)
+                let are_appends_light = self.usage.appends < limits::LIGHT_APPENDS_SHARE_MAX;
+                (self.share.map(share), are_appends_light.then_some(queue))
             }
             _ => (self.share, Some(queue / self.usage.flows())),
         };

@@ -123,3 +123,12 @@ async fn requests_that_no_limit_admits_in_time_start_evenly_spaced() {
         "{starts:?}"
     );
 }
+
+#[tokio::test(start_paused = true)]
+async fn recovery_in_flight_is_limited_unless_it_must_overtake_heavy_appends() {
+    let node = node(another_topic(), false).await;
+    let recovery = node.flow(Work::Recovery, "");
+    assert!(admitted_at_once(&recovery).await.len() <= 6);
+    share_of(node.flow(Work::Append, "bulk")).await;
+    assert_eq!(admitted_at_once(&recovery).await.len(), 100);
+}
