@@ -41,7 +41,7 @@ struct InFlight {
     /// rebalance of thousands of members must not block all other requests.
     is_idle: bool,
     is_small_produce: bool,
-    /// Its part of the connection's limit, until its response is the next to be written.
+    /// The request's part of the connection's limit, until its response is the next one.
     slots: Option<OwnedSemaphorePermit>,
 }
 
@@ -110,7 +110,7 @@ async fn read(
         let is_small_produce =
             size <= limits::KAFKA_SMALL_PRODUCE_BYTES && api::is_produce(&message);
         let pending = session.handle(peer, message).await?;
-        // Otherwise a few dozen producers could hold all permits of the node.
+        // A deep queue releases its permits, or a few dozen producers could hold all of the node's.
         let queued = responses.max_capacity() - responses.capacity();
         if is_small_produce && queued >= limits::KAFKA_REQUESTS_IN_FLIGHT_MAX {
             permits.clear();

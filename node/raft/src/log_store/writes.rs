@@ -46,7 +46,7 @@ impl GroupLog {
     fn queue_deferred(&self, state: &mut WriteState) {
         let Some(deferred) = state.deferred.take().filter(|_| !state.closed) else { return };
         let AppliedRows { rows: mut batch, stored } = deferred;
-        // A larger batch is mostly of one entry, and has few such rows.
+        // A larger batch is mostly of one entry, and has few overwritten rows.
         if batch.bytes() < 2 * limits::ROWS_DEFERRED_BYTES_MAX {
             batch.drop_overwritten();
         }

@@ -21,7 +21,7 @@ pub const BULK_SYNC_BYTES_MIN: usize = 32 << 10;
 pub const BULK_SHARE_MIN: f64 = 0.05;
 /// The share that catching up and moving replicas keep, on top of the rate of appends.
 pub const RECOVERY_SHARE_MIN: f64 = 0.1;
-/// Beside more appends, recovery has no limit of work in flight, so that it can overtake them.
+/// Above this share of appends, recovery has no limit of work in flight, so that it can catch up.
 pub const LIGHT_APPENDS_SHARE_MAX: f64 = 0.2;
 /// Work that an idle flow may start at once.
 pub const BULK_BURST: Duration = Duration::from_millis(1);

@@ -62,9 +62,9 @@ pub const URGENT_SCAN_PAUSE_PER_GROUP: Duration = Duration::from_micros(50);
 pub const COMMIT_NOTICE_HELD_MAX: Duration = Duration::from_secs(1);
 /// Requests in the log writer's queue from which a group defers the rows of applied entries.
 pub const WRITER_BACKLOG_MIN: usize = 4;
-/// For how long. A replica that crashes and then finds no leader does not serve those entries.
+/// How long rows are deferred. After a crash, a replica serves their entries once it has a leader.
 pub const ROWS_DEFERRED_MAX: Duration = Duration::from_secs(1);
-/// The size at which they are written at once: the rows of about ten small entries.
+/// The size at which deferred rows are written at once: those of about ten small entries.
 pub const ROWS_DEFERRED_BYTES_MAX: usize = 4 << 10;
 
 /// Bytes of stored and applied entries that all groups together keep in memory.
