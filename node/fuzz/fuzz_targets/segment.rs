@@ -36,7 +36,7 @@ mod storage {
     pub(crate) use error::StorageError;
     pub(crate) use keys::KeyRange;
 
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Space {
         Log,
         State,
