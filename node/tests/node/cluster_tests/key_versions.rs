@@ -4,6 +4,7 @@
 use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
 
 use super::damage::{cluster_on, damage, engines};
+use super::membership::wait_for_moves;
 use super::*;
 use node_replica::partition::{AppendError, KeyQuery, ReadError};
 use node_service::append::{Append, validate_and_enqueue};
@@ -148,7 +149,8 @@ async fn versions_and_records_of_keys_are_the_same_on_every_replica_whatever_it_
         assert_eq!(none, (Vec::new(), 0));
     }
     // The replica that started from a checkpoint restarts. Then another node stops, so that every
-    // majority includes this replica.
+    // majority includes this replica. While it is a learner, that would leave one voter of three.
+    wait_for_moves(&nodes[2]).await;
     let stopped = nodes.pop().expect("three nodes");
     stopped.stop().await;
     nodes.push(start(3, port, &fresh, &[]).await);

@@ -109,7 +109,8 @@ async fn wait_for_appends(node: &TestNode, number: u32) {
     until("appends", async || (end(node)? > before + 20).then_some(())).await;
 }
 
-async fn wait_for_moves(node: &TestNode) {
+/// Waits until every new replica has taken the place of the one that it replaces.
+pub(super) async fn wait_for_moves(node: &TestNode) {
     until("every group to settle", async || {
         let metadata = node.cluster_node().metadata();
         metadata.groups().values().all(|group| group.retiring.is_empty()).then_some(())
