@@ -15,16 +15,20 @@ impl ClusterNode {
         let admission = &self.shared.admission;
         let rewriting = admission.flow(Work::Rewrite, "");
         let mut rewriting_share = None;
+        let mut syncs = self.writer().stats().sync_latency;
         loop {
             tokio::time::sleep(limits::ADMISSION_TICK).await;
             rewriting_share =
                 rewriting.charge(self.node_ctx.engine.pace_rewriting(rewriting_share));
             let writer = self.writer().stats();
+            let earlier = std::mem::replace(&mut syncs, writer.sync_latency);
+            let fastest = syncs.iter().zip(earlier).position(|(now, earlier)| *now > earlier);
             let counters = Counters {
                 sync_sums: writer.sync_sums,
                 writes: writer.requests,
                 busy: self.shared.run_queue.busy(),
                 round_trip: self.liveness.round_trip(),
+                sync_fastest: fastest.map(|bucket| writer.bucket_latency(bucket)),
             };
             let observes = self.metadata().settings().observes_latency();
             let own = admission.tick(counters, &self.liveness.peer_loads(), observes);

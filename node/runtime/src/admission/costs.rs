@@ -20,7 +20,7 @@ pub(super) struct Costs {
     pub(super) round_trip: f64,
 }
 
-/// What a node measures anyway. All but the last are totals since its start.
+/// What a node measures anyway. All but the last two are totals since its start.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Counters {
     /// See [`node_storage::LogWriterStats::sync_sums`].
@@ -30,6 +30,8 @@ pub struct Counters {
     pub busy: Duration,
     /// To the farthest node, without queueing.
     pub round_trip: Duration,
+    /// An upper bound of the fastest sync since the last tick.
+    pub sync_fastest: Option<Duration>,
 }
 
 /// A quotient of two sums that forget.
@@ -43,6 +45,8 @@ pub(super) struct CostModel {
     pub(super) error: Option<f64>,
     last: Counters,
     sync_moments: [Mean; 5],
+    /// Of each of the last ticks with a sync, the newest first.
+    syncs_fastest: [Option<Duration>; 5],
     per_request: Mean,
     errors: Mean,
 }
@@ -73,12 +77,17 @@ impl CostModel {
             self.costs.per_request =
                 self.per_request.add((now.busy - last.busy).as_secs_f64(), requests);
         }
+        if now.sync_fastest.is_some() {
+            self.syncs_fastest.rotate_right(1);
+            self.syncs_fastest[0] = now.sync_fastest;
+        }
         let units = [1.0, 1.0, 1e-9, 1.0, 1e-9];
         self.learn_syncs(from_fn(|at| (now.sync_sums[at] - last.sync_sums[at]) as f64 * units[at]));
     }
 
     /// Least squares. Each tick weighs the same, or the many syncs of a fast disk would long
-    /// outweigh the few of a slow one.
+    /// outweigh the few of a slow one. The fixed time is at most that of the fastest sync: on a
+    /// saturated disk it would otherwise include the queue, and admit more work into that queue.
     fn learn_syncs(&mut self, sums: [f64; 5]) {
         let ([count, bytes, seconds, ..], costs) = (sums, &mut self.costs);
         if seconds <= 0.0 {
@@ -88,12 +97,16 @@ impl CostModel {
         self.error = Some(self.errors.add((predicted - seconds).abs(), seconds));
         let [_, bytes, seconds, squares, products] =
             from_fn(|at| self.sync_moments[at].add(sums[at] / count, 1.0));
+        let fastest = self.syncs_fastest.iter().flatten().min();
+        let mut sync_max = f64::INFINITY;
         let variance = squares - bytes * bytes;
         if variance.sqrt() >= BYTES_DEVIATION_MIN {
+            sync_max = fastest.map_or(sync_max, Duration::as_secs_f64);
             let slope = (products - bytes * seconds) / variance;
+            let slope = slope.max((products - bytes * sync_max) / squares);
             costs.per_byte = slope.max(BYTES_PART_MIN * seconds / squares.sqrt());
         }
         costs.per_byte = costs.per_byte.min(seconds / bytes);
-        costs.sync = (seconds - costs.per_byte * bytes).max(0.0);
+        costs.sync = (seconds - costs.per_byte * bytes).clamp(0.0, sync_max);
     }
 }

@@ -110,6 +110,20 @@ fn the_costs_follow_a_disk_that_changes_speed_within_four_seconds() {
     }
 }
 
+#[test]
+fn the_queue_of_a_saturated_disk_is_charged_to_the_bytes() {
+    let mut model = CostModel::default();
+    let sync_fastest = Some(Duration::from_micros(250));
+    let mut total = Counters { sync_fastest, ..Counters::default() };
+    // A small sync is fast only if no other writer is before it.
+    for (bytes, nanos) in [(100, 200_000), (100, 7_000_000), (1_000_000, 7_250_000)] {
+        let terms = [1, bytes, nanos, bytes * bytes, bytes * nanos];
+        total.sync_sums = std::array::from_fn(|at| total.sync_sums[at] + terms[at]);
+    }
+    model.learn(total, 0.0);
+    assert_eq!((model.costs.sync, (model.costs.per_byte * 1e9).round()), (250e-6, 7.0));
+}
+
 #[tokio::test(start_paused = true)]
 async fn requests_that_no_limit_admits_in_time_start_evenly_spaced() {
     let flow = node(missed_target(), false).await.flow(Work::Append, "bulk");
