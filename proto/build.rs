@@ -34,6 +34,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "quipu/v1/groups.proto",
         "quipu/v1/transactions.proto",
         "quipu/v1/latency.proto",
+        "quipu/v1/integrity.proto",
         "quipu/v1/admin.proto",
         "quipu/v1/access.proto",
         "quipu/peer/v1/peer.proto",
@@ -44,7 +45,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     std::fs::write(path, descriptors.encode_to_vec())?;
     let with_secrets = [".quipu.v1.NewUser", ".quipu.v1.CreateTokenResponse"];
     let mut config = prost_build::Config::new();
-    for as_json in ["DescribeLatencyResponse", "NodeLatency", "TargetLatency", "FlowLatency"] {
+    let latency = ["DescribeLatencyResponse", "NodeLatency", "TargetLatency", "FlowLatency"];
+    let integrity = ["DescribeIntegrityResponse", "NodeIntegrity", "Scrub", "Erasure"];
+    for as_json in [latency, integrity].concat() {
         config.type_attribute(as_json, "#[derive(serde::Serialize)]");
     }
     // Sorted maps give a message the same bytes in every run of a simulation.

@@ -141,6 +141,7 @@ pub use options::ConnectOptions;
 pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};
 pub use quipu_batch::{Envelope, Header, ProducerIdentity};
 pub use quipu_event as event;
+pub use quipu_proto::v1::{DescribeIntegrityResponse, Erasure, ProveRequest};
 pub use quipu_secure::Secret;
 pub use read::{FetchOptions, Fetched, Offsets, Position, ReadLevel};
 pub use record::{AppendRecord, ConsumedRecord, ProduceRecord, TopicPartition};

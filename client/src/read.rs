@@ -344,11 +344,9 @@ fn decode(
     for batch in quipu_batch::split(record_set) {
         let batch = quipu_batch::records(batch.map_err(corrupt)?).map_err(corrupt)?;
         let leader_epoch = u64::try_from(batch.header().partition_leader_epoch).unwrap_or(0);
-        let header = batch.header();
-        // It stands for a transaction's marker or aborted records.
-        if header.is_control() && (header.base_offset..=header.last_offset()).contains(&expected) {
-            expected = header.last_offset() + 1;
-        }
+        let offsets = batch.header().base_offset..=batch.header().last_offset();
+        // Markers, and aborted, compacted or erased records, leave offsets that the batch covers.
+        let covers_gaps = batch.header().has_gaps() && offsets.contains(&expected);
         for record in batch {
             if matches!(record, Err(quipu_batch::BatchError::BytesAfterRecords { .. })) {
                 // Hold back the last record, so that the next read reports the error at its offset.
@@ -361,10 +359,10 @@ fn decode(
                 }
                 return Err(ReadError::Gap { expected, found });
             }
-            if found > expected {
+            if found > expected && !covers_gaps {
                 return Err(ReadError::Gap { expected, found });
             }
-            expected += 1;
+            expected = found + 1;
             records.push(ConsumedRecord {
                 topic: topic.to_owned(),
                 partition,
@@ -375,6 +373,9 @@ fn decode(
                 headers: record.headers,
                 leader_epoch,
             });
+        }
+        if covers_gaps {
+            expected = offsets.end() + 1;
         }
     }
     Ok(expected)

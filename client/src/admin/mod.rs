@@ -5,6 +5,7 @@
 //! to know about that node even if it is down.
 
 mod description;
+mod integrity;
 mod moves;
 mod nodes;
 mod rebalance;

@@ -163,7 +163,9 @@ fn apply(
         LogCommand::Append(append) => state.apply_append(entry.at, &append),
         LogCommand::AdvanceStart(advance) => state.apply_advance_start(entry.at, &advance),
         LogCommand::Trim(trim) => state.apply_trim(entry.at, &trim),
-        LogCommand::IndexKeys(_) => unreachable!("the reference log has no keys"),
+        LogCommand::IndexKeys(_) | LogCommand::Clean(_) => {
+            unreachable!("the reference log has no keys or blocks")
+        }
     };
     if let Some(made) = applied.checkpoint {
         checkpoint(made.summary.position, made.state_bytes);

@@ -79,6 +79,15 @@ impl Writer {
         self.bytes.put_u32(value);
     }
 
+    /// Appends seven bits a byte, the lowest first (LEB128).
+    pub fn varint(&mut self, mut value: u64) {
+        while value >= 0x80 {
+            self.u8(value.to_le_bytes()[0] | 0x80);
+            value >>= 7;
+        }
+        self.u8(value.to_le_bytes()[0]);
+    }
+
     pub fn u64(&mut self, value: u64) {
         self.bytes.put_u64(value);
     }
@@ -212,6 +221,19 @@ impl Reader {
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.need(4)?;
         Ok(self.rest.get_u32())
+    }
+
+    /// Reads what [`Writer::varint`] wrote.
+    pub fn varint(&mut self) -> Result<u64, DecodeError> {
+        let mut value = 0;
+        for shift in (0..u64::BITS).step_by(7) {
+            let byte = self.u8()?;
+            value |= u64::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return Ok(value);
+            }
+        }
+        Err(self.invalid("a number has more than 64 bits"))
     }
 
     pub fn u64(&mut self) -> Result<u64, DecodeError> {

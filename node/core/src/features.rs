@@ -15,7 +15,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{InvalidNameError, NodeVersion};
 
 /// The levels that this build reads and writes.
-pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(7) };
+pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(8) };
 
 /// Every level this build knows, from the first.
 pub const LEVELS: &[LevelNotes] = &[
@@ -53,6 +53,11 @@ pub const LEVELS: &[LevelNotes] = &[
                unique ids for each source",
     },
     LevelNotes { level: FeatureLevel(7), release: "0.4", adds: "transactions and atomic appends" },
+    LevelNotes {
+        level: FeatureLevel(8),
+        release: "0.4",
+        adds: "compaction, erasure, scrubbing and proofs",
+    },
 ];
 
 /// Separates the build's version from its levels in the version string that a node announces.
@@ -130,6 +135,8 @@ impl FeatureLevel {
     pub const REMOVAL_CHECKS_ALL_GROUPS: FeatureLevel = FeatureLevel(6);
     /// Kafka's transactions, atomic appends, and rules on transactional ids.
     pub const TRANSACTIONS: FeatureLevel = FeatureLevel(7);
+    /// Partitions keep old records in blocks, for compaction, erasure and proofs; nodes scrub.
+    pub const BLOCKS: FeatureLevel = FeatureLevel(8);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

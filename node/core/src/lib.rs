@@ -26,6 +26,7 @@
 //! - [`zoo`]: planted bugs, compiled only into special test builds.
 
 pub mod access;
+pub mod blocks;
 pub mod cause;
 pub mod cluster_report;
 pub mod codec;

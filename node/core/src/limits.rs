@@ -194,3 +194,12 @@ pub const ATOMIC_PARTS_MAX: usize = 64;
 pub const INTENT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The accounted size of one coordinator's group offsets that wait for a marker.
 pub const PENDING_OFFSET_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+/// Records in one block, whose index is decoded for each lookup.
+pub const BLOCK_RECORDS_MAX: usize = 8_192;
+/// Erasures that are not complete, in the whole cluster.
+pub const ERASURES_OPEN_MAX: usize = 10_000;
+/// Complete erasures that the metadata remembers.
+pub const ERASURES_DONE_MAX: usize = 1_000;
+/// Group ids stay below this, because the store keeps blocks under the higher ones.
+pub const GROUP_IDS_MAX: u32 = 1 << 30;

@@ -5,9 +5,11 @@
 //!
 //! - `setting`: the settings that have an effect; `stored`: their encoding;
 //! - `event_formats`: the settings that say how events are written; `latency`: the latency target;
+//! - `compaction`: the settings of compaction and proofs;
 //! - `edits`: client requests, which may use all of [Kafka's settings](crate::settings).
 
 mod cleanup;
+mod compaction;
 mod edits;
 mod event_formats;
 mod events;
@@ -16,6 +18,7 @@ mod setting;
 mod stored;
 
 pub use self::cleanup::CleanupPolicy;
+pub use self::compaction::Compaction;
 pub use self::event_formats::event_format_setting;
 pub use self::events::EventSettings;
 pub use self::setting::Setting;
@@ -190,7 +193,8 @@ impl TopicConfig {
         let own = Setting::ALL.into_iter().map(|setting| (setting.name(), self.text(setting)));
         let is_other =
             |(name, _): &(&str, &str)| Setting::ALL.iter().all(|setting| setting.name() != *name);
-        let others = self.overrides.iter().filter(is_other);
+        let others =
+            self.overrides.iter().filter(is_other).filter(|it| it.0 != compaction::COMPACTS);
         let mut pairs: Vec<(&str, String)> = own.collect();
         pairs.extend(others.map(|(name, value)| (name, value.to_owned())));
         pairs.extend(self.implied_ids_scope());
@@ -392,15 +396,16 @@ fn signed(value: u64) -> i64 {
 pub fn is_own_setting(name: &str) -> bool {
     Setting::from_name(name).is_ok()
         || event_format_setting(name).is_some()
-        || name == latency::LATENCY_P99
+        || [latency::LATENCY_P99, compaction::PROOFS].contains(&name)
 }
 
 fn known_names() -> String {
     let paths = quipu_event::Attribute::ALL.iter().map(|attribute| attribute.setting());
-    let names = Setting::ALL
-        .map(Setting::name)
-        .into_iter()
-        .chain([event_formats::IDS_SCOPE, latency::LATENCY_P99]);
+    let names = Setting::ALL.map(Setting::name).into_iter().chain([
+        event_formats::IDS_SCOPE,
+        latency::LATENCY_P99,
+        compaction::PROOFS,
+    ]);
     Vec::from_iter(names.chain(paths)).join(", ")
 }
 

@@ -173,6 +173,18 @@ bugs! {
         "a group's offsets are served while a transaction's marker is on its way to them";
     MarkersNotResumed: "markers-not-resumed",
         "a coordinator's new leader takes earlier markers as delivered";
+    PurgeBeforeSealed: "purge-before-sealed",
+        "the log is purged up to a checkpoint whose records are not all in blocks yet";
+    VoterWithoutBlocks: "voter-without-blocks",
+        "a replica installs a snapshot without waiting for its blocks";
+    TombstoneBeforeValue: "tombstone-before-value",
+        "compaction drops a tombstone, and keeps the value that it deleted";
+    AbortedSupersedes: "aborted-supersedes",
+        "compaction takes an aborted record as the newest of its key";
+    VersionRecounted: "version-recounted",
+        "a read by key numbers the records that compaction has left from 1";
+    SpareNotSwept: "spare-not-swept",
+        "a sweep keeps freed segment files for reuse, with all their bytes";
 }
 
 /// Whether this process has the bug.

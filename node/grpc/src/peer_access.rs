@@ -12,6 +12,7 @@ use node_replica::cluster_node::ClusterNode;
 use node_service::RequestContext;
 use node_service::access::{background, findings};
 use node_service::error::ApiError;
+use node_service::system_topic::SystemTopic;
 
 /// quipu.peer.v1.Warden.
 pub(super) struct PeerAccessService(pub(super) Arc<RequestContext>);
@@ -31,9 +32,14 @@ impl Warden for PeerAccessService {
         &self,
         request: Request<pb::StoreAuditRequest>,
     ) -> Result<Response<pb::StoreAuditResponse>, Status> {
-        let pb::StoreAuditRequest { cluster_id, batch } = request.into_inner();
-        let stored = background::append_audit(self.cluster_node(&cluster_id)?, batch).await;
-        answer(stored.map(|()| pb::StoreAuditResponse {}))
+        self.store(SystemTopic::Audit, request.into_inner()).await
+    }
+
+    async fn store_repairs(
+        &self,
+        request: Request<pb::StoreAuditRequest>,
+    ) -> Result<Response<pb::StoreAuditResponse>, Status> {
+        self.store(SystemTopic::Repairs, request.into_inner()).await
     }
 
     async fn inspect_access(
@@ -46,6 +52,15 @@ impl Warden for PeerAccessService {
 }
 
 impl PeerAccessService {
+    async fn store(
+        &self,
+        topic: SystemTopic,
+        request: pb::StoreAuditRequest,
+    ) -> Result<Response<pb::StoreAuditResponse>, Status> {
+        let stored = topic.append(self.cluster_node(&request.cluster_id)?, request.batch).await;
+        answer(stored.map(|()| pb::StoreAuditResponse {}))
+    }
+
     fn cluster_node(&self, cluster_id: &[u8]) -> Result<Arc<ClusterNode>, Status> {
         let cluster_node = self.0.cluster_node().map_err(ApiError::into_status)?;
         if cluster_node.cluster_id().0.as_bytes() == cluster_id {

@@ -118,6 +118,36 @@ impl pb::peer_server::Peer for PeerServer {
         Ok(Response::new(cluster_node(&self.0, &request.get_ref().cluster_id)?.own_latency()))
     }
 
+    async fn survey_integrity(
+        &self,
+        request: Request<pb::SurveyIntegrityRequest>,
+    ) -> Answer<pb::SurveyIntegrityResponse> {
+        let pb::SurveyIntegrityRequest { cluster_id, verify } = request.into_inner();
+        Ok(Response::new(cluster_node(&self.0, &cluster_id)?.own_integrity(verify)))
+    }
+
+    async fn read_block(&self, request: Request<pb::OffsetRequest>) -> Answer<pb::OffsetResponse> {
+        let pb::OffsetRequest { cluster_id, group, offset } = request.into_inner();
+        let partition = cluster_node(&self.0, &cluster_id)?.registry().partition(GroupId(group));
+        Ok(Response::new(pb::OffsetResponse { found: in_place(|| partition?.local_block(offset)) }))
+    }
+
+    async fn read_chain_hash(
+        &self,
+        request: Request<pb::OffsetRequest>,
+    ) -> Answer<pb::OffsetResponse> {
+        let pb::OffsetRequest { cluster_id, group, offset } = request.into_inner();
+        let partition = cluster_node(&self.0, &cluster_id)?.registry().partition(GroupId(group));
+        let partition = partition.ok_or_else(no_replica)?;
+        // A follower applies a moment after its leader.
+        if let Some(last) = offset.checked_sub(1) {
+            _ = tokio::time::timeout(limits::CLEANER_INTERVAL, partition.changed(last, false))
+                .await;
+        }
+        let found = partition.chain_hash_at(offset).await.map(|hash| hash.to_vec().into());
+        Ok(Response::new(pb::OffsetResponse { found }))
+    }
+
     async fn propose_metadata(
         &self,
         request: Request<pb::ProposeMetadataRequest>,

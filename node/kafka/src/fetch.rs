@@ -372,6 +372,7 @@ async fn read_sequentially(
         offset,
         bytes_max,
         isolation: fetch.isolation,
+        erasure_id: partition.view().erasure_id(),
     };
     let (found, is_sequential) = read_ahead.take(position(fetch.offset)).await;
     let view = partition.view();

@@ -12,7 +12,7 @@ use kafka_protocol::messages::metadata_response::{
 };
 use kafka_protocol::messages::{BrokerId, MetadataRequest, MetadataResponse, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use node_core::access::AUDIT_ID;
+use node_core::access::SYSTEM_TOPIC_IDS;
 use node_core::ids::{GroupId, NodeUuid};
 use node_core::metadata::{MetadataState, NodeRecord, TopicRecord};
 use tokio::time::Instant;
@@ -238,7 +238,7 @@ fn describe(
         .map(|(index, group)| partition(cluster_node, metadata, epochs, index, *group, listener));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name.to_string()))))
-        .with_is_internal(topic.id == AUDIT_ID)
+        .with_is_internal(SYSTEM_TOPIC_IDS.contains(&topic.id))
         .with_topic_id(topic.id.0)
         .with_partitions(partitions.collect())
 }

@@ -23,6 +23,8 @@ pub(super) struct FetchPosition {
     pub(super) offset: u64,
     pub(super) bytes_max: usize,
     pub(super) isolation: Isolation,
+    /// What was read before an erasure must not be served after it.
+    pub(super) erasure_id: u64,
 }
 
 /// The read-ahead state of one connection.

@@ -439,6 +439,11 @@ impl RaftGroup {
         drop(self.raft.trigger().snapshot().await);
     }
 
+    /// Purges the log up to a snapshot that openraft has found at startup, and so has not built.
+    pub async fn purge(&self, index: u64) {
+        drop(self.raft.trigger().purge_log(index).await);
+    }
+
     /// Stops this replica's tasks. Its data stays, and nothing more is written to it.
     pub async fn shutdown(&self) {
         drop(self.raft.shutdown().await);

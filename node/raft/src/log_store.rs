@@ -56,6 +56,9 @@ pub trait EntrySource: Send + Sync {
         index: u64,
         term: Option<u64>,
     ) -> BoxFuture<'static, Option<StoredEntry>>;
+
+    /// Called when a fetched entry has replaced the damaged one.
+    fn repaired(&self, _group: GroupId, _index: u64) {}
 }
 
 /// The Raft log of one group, shared by openraft, the state machine and readers.
@@ -325,7 +328,7 @@ impl GroupLog {
         self.lock().release();
     }
 
-    pub(crate) fn is_purged(&self, index: u64) -> bool {
+    pub fn is_purged(&self, index: u64) -> bool {
         self.lock().purged.is_some_and(|purged| index <= purged.index())
     }
 

@@ -68,6 +68,8 @@ impl Transfers {
                 return Ok((response, bytes));
             };
             let pages = self.pages.clone().ok_or(io::ErrorKind::Unsupported)?;
+            // BEFORE the first read, which fails for as long as the cleaner keeps changing blocks.
+            self.receivers.lock().entry(to).or_insert_with(|| Receiver::at(Bytes::new(), Some(0)));
             let snapshot = request.data.clone();
             rows = PAGE_ROWS_MAX.min(rows * 4);
             let from = cursor.clone();
@@ -126,6 +128,11 @@ impl RaftGroup {
             matched.is_some_and(|matched| receiver.catches_up(*matched, status.last_index))
         });
         receivers.values().map(|receiver| receiver.matched.unwrap_or(0)).min()
+    }
+
+    /// No page is stored and no snapshot is installed until the result is dropped.
+    pub async fn pause_receiving(&self) -> impl Drop {
+        self.transfers.receiving.lock().await
     }
 
     /// Stores a page. Returns the cursor of the next one, or `None` if the snapshot is complete.

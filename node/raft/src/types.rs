@@ -104,6 +104,8 @@ pub enum Applied {
     StartAdvanced(bool),
     /// The start offset after the first records were deleted.
     Trimmed(u64),
+    /// Whether a step of the cleaner took effect.
+    Cleaned(bool),
     /// The outcome of a consumer group coordinator's command.
     Group(GroupOutcome),
     /// The outcome of a metadata command.

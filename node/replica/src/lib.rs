@@ -15,6 +15,7 @@
 
 pub mod bootstrap;
 pub mod cluster_node;
+pub mod findings;
 pub mod harness;
 pub mod levels;
 pub mod linearize;

@@ -260,6 +260,12 @@ pub fn random_u64() -> u64 {
     mixed ^ (mixed >> 31)
 }
 
+/// Bytes from [`random_u64`], which outside a simulation are fit for keys and salts.
+pub fn random_bytes<const N: usize>() -> [u8; N] {
+    let mut bytes = std::iter::repeat_with(random_u64).flat_map(u64::to_be_bytes);
+    std::array::from_fn(|_| bytes.next().expect("they never end"))
+}
+
 /// A random UUID (version 4) from [`random_u64`].
 pub fn random_uuid() -> uuid::Uuid {
     let bytes = (u128::from(random_u64()) << 64) | u128::from(random_u64());
@@ -286,6 +292,8 @@ pub enum WorkClass {
     Filter,
     /// Building event indexes in the background.
     Index,
+    /// The cleaner, the scrubber and the sweep. Each of their tasks has one step at a time.
+    Upkeep,
     /// Hashing passwords, which is CPU-bound.
     Password,
     /// Decoding and handling a request with very many elements.
@@ -307,7 +315,9 @@ impl WorkClass {
         static SMALL_BATCH: Semaphore = Semaphore::const_new(limits::SMALL_BATCH_THREADS_MAX);
         static LARGE_BATCH: Semaphore = Semaphore::const_new(limits::LARGE_BATCH_THREADS_MAX);
         static LARGE_REQUEST: Semaphore = Semaphore::const_new(limits::LARGE_REQUEST_THREADS_MAX);
+        static UPKEEP: Semaphore = Semaphore::const_new(limits::DISK_READS_MAX);
         match self {
+            Self::Upkeep => &UPKEEP,
             Self::LargeRequest => &LARGE_REQUEST,
             Self::Consensus => &CONSENSUS,
             Self::Client => &CLIENT,
@@ -328,6 +338,7 @@ impl WorkClass {
             Self::Consensus
             | Self::ManyClients
             | Self::Index
+            | Self::Upkeep
             | Self::SmallBatch
             | Self::LargeBatch => run_blocking(self, work).await,
             Self::Client | Self::Filter | Self::Password | Self::LargeRequest => {

@@ -8,6 +8,7 @@
 
 mod access;
 mod admin;
+mod cleaning;
 mod events;
 mod gateway;
 mod keys;
@@ -22,6 +23,7 @@ use std::time::Duration;
 
 pub use self::access::*;
 pub use self::admin::*;
+pub use self::cleaning::*;
 pub use self::events::*;
 pub use self::gateway::*;
 pub use self::keys::*;

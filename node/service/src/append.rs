@@ -251,7 +251,10 @@ fn check(bytes: &[u8], max_batch_bytes: u32) -> Result<BatchHeader, ApiError> {
     match BatchHeader::parse(bytes) {
         Ok(header) if header.is_control() => Err(ApiError::of_batch(&BatchError::Control)),
         Ok(header) if header.log_append_time => Err(ApiError::of_batch(&BatchError::LogAppendTime)),
-        parsed => parsed.map_err(|error| ApiError::of_batch(&error)),
+        parsed => {
+            let dense = parsed.and_then(|header| header.check_dense().map(|()| header));
+            dense.map_err(|error| ApiError::of_batch(&error))
+        }
     }
 }
 

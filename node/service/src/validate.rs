@@ -179,11 +179,9 @@ impl Rules {
 
     fn examine(&self, records: &Records) -> Result<Findings, BatchError> {
         let config = &self.config;
-        // Earlier feature levels accepted records without a key. That loses nothing, as there is no
-        // compaction.
-        let needs_key = self.protocol == Protocol::Kafka
-            && self.level >= FeatureLevel::SETTINGS
-            && config.cleanup.is_compact();
+        // Earlier feature levels accepted records without a key. Compaction keeps those.
+        let is_strict = self.protocol == Protocol::Kafka && self.level >= FeatureLevel::SETTINGS;
+        let needs_key = config.compacts() || (is_strict && config.cleanup.is_compact());
         let checks_partition = config.keys_indexed && self.partition_count > 1;
         let timestamps = self.timestamps();
         let note = |indexes: &mut Vec<u32>, index| {

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! Space::Log     group u32 | index u64                      an entry of a Raft log
+//!                2^31 + group u32 | table and offset u64    the data of a block
 //! Space::State   kind u8 | group u32                        one value per group
 //!                kind u8 | group u32 | number u64           many values per group, in order
 //!                kind u8 | group u32 | hash 16 bytes        many values per group, in no order
@@ -17,6 +18,7 @@
 //! Keys are stored, so the number of a kind is never changed or reused.
 //! `docs/formats/storage-keys.md` documents the same layout.
 
+mod blocks;
 mod kind;
 
 use std::ops::Range;
@@ -25,6 +27,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use node_core::ids::{GroupId, ProducerId};
 use node_core::partition::KeyHash;
 
+pub use self::blocks::BlockTable;
 pub use self::kind::KeyKind;
 use self::kind::Shape;
 use super::{Space, WriteBatch};
@@ -101,6 +104,21 @@ pub fn log_through(group: GroupId, index_last: u64) -> KeyRange {
 /// The whole log of `group`.
 pub fn log(group: GroupId) -> KeyRange {
     log_from(group, 0)
+}
+
+/// Key of [`KeyKind::Sealed`].
+pub fn sealed(group: GroupId) -> Bytes {
+    of_group(KeyKind::Sealed, group)
+}
+
+/// Key of [`KeyKind::BlockCursor`].
+pub fn block_cursor(group: GroupId) -> Bytes {
+    of_group(KeyKind::BlockCursor, group)
+}
+
+/// Key of [`KeyKind::Upkeep`].
+pub fn upkeep() -> Bytes {
+    of_node(KeyKind::Upkeep)
 }
 
 /// Key of [`KeyKind::Vote`].
@@ -378,7 +396,7 @@ pub fn delete_group(batch: &mut WriteBatch, group: GroupId) {
 
 /// Every range that can hold keys of `group`.
 pub fn ranges_of_group(group: GroupId) -> Vec<(Space, KeyRange)> {
-    let mut ranges = vec![(Space::Log, log(group))];
+    let mut ranges = vec![(Space::Log, log(group)), (Space::Log, log(blocks::data_group(group)))];
     for kind in KeyKind::ALL {
         if kind.shape() != Shape::Node {
             ranges.push((Space::State, all_of(kind, group)));

@@ -139,6 +139,13 @@ pub trait Engine: Send + Sync {
         std::time::Duration::ZERO
     }
 
+    /// Runs one short step of a sweep. When that is done, no file has an entry or block of a
+    /// partition that was deleted before its first step. The default suits a store without files.
+    fn sweep(&self, sweep: &mut segments::Sweep) -> Result<(), StorageError> {
+        sweep.finish();
+        Ok(())
+    }
+
     /// Bytes that this store occupies on disk, including deleted data that is not reclaimed yet.
     fn bytes_used(&self) -> Result<u64, StorageError>;
 
@@ -160,4 +167,7 @@ pub trait Rows: Engine {
 
     /// Puts all earlier writes on stable storage, without blocking concurrent writes.
     fn flush(&self) -> Result<(), StorageError>;
+
+    /// Rewrites the files of [`Space::Log`] without the values that were deleted or replaced.
+    fn drop_deleted(&self) -> Result<(), StorageError>;
 }

@@ -56,7 +56,8 @@ pub struct BatchHeader {
     pub crc: u32,
     /// How the records are compressed.
     pub compression: Compression,
-    /// Offset of the last record minus the base offset; always `record_count - 1`.
+    /// Offset of the last record minus the base offset. That record may have been removed: see
+    /// [`has_gaps`](Self::has_gaps).
     pub last_offset_delta: u32,
     /// Timestamp of the first record, in milliseconds since 1970, by the producer's clock.
     pub base_timestamp_ms: i64,
@@ -65,7 +66,7 @@ pub struct BatchHeader {
     pub max_timestamp_ms: i64,
     /// The leader stamped the batch: `max_timestamp_ms` is the timestamp of every record.
     pub log_append_time: bool,
-    /// Records in the batch, at least one.
+    /// Records in the batch.
     pub record_count: u32,
     producer: Option<ProducerIdentity>,
     attributes: u16,
@@ -113,11 +114,10 @@ impl BatchHeader {
         };
         let attributes = u16::from_be_bytes(field(header, ATTRIBUTES.start));
         let compression = check_attributes(attributes)?;
-        let record_count = check_record_count(
+        let (record_count, last_offset_delta) = check_counts(
             i32::from_be_bytes(field(header, 57)),
             i32::from_be_bytes(field(header, 23)),
         )?;
-        let last_offset_delta = record_count - 1;
         let is_control = attributes & CONTROL != 0;
         let record_count = if is_control { 0 } else { record_count };
         let records_bytes = size_bytes - HEADER_BYTES;
@@ -154,7 +154,7 @@ impl BatchHeader {
         count_to_usize(self.batch_length) + LENGTH_PREFIX_BYTES
     }
 
-    /// Records in the batch, at least one.
+    /// Records in the batch.
     #[must_use]
     pub fn records(&self) -> u32 {
         self.record_count
@@ -177,6 +177,28 @@ impl BatchHeader {
     #[must_use]
     pub fn is_control(&self) -> bool {
         self.attributes & CONTROL != 0
+    }
+
+    /// Whether compaction or an erasure has removed records, perhaps all, from the batch's offsets.
+    #[must_use]
+    #[inline]
+    pub fn has_gaps(&self) -> bool {
+        self.record_count <= self.last_offset_delta
+    }
+
+    /// Checks that there is a record for each offset, as in every batch that is appended.
+    ///
+    /// # Errors
+    /// If the batch is empty or [has gaps](Self::has_gaps).
+    pub fn check_dense(&self) -> Result<(), BatchError> {
+        let last_offset_delta = self.last_offset_delta.cast_signed();
+        match self.record_count {
+            0 => Err(BatchError::RecordCount { record_count: 0, record_count_max: RECORDS_MAX }),
+            record_count if self.has_gaps() => {
+                Err(BatchError::LastOffsetDelta { last_offset_delta, record_count })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The timestamp that readers see of a record to which its producer gave `created_ms`.
@@ -273,15 +295,16 @@ fn check_attributes(attributes: u16) -> Result<Compression, BatchError> {
     }
 }
 
-fn check_record_count(record_count: i32, last_offset_delta: i32) -> Result<u32, BatchError> {
+fn check_counts(record_count: i32, last_offset_delta: i32) -> Result<(u32, u32), BatchError> {
     let count = match u32::try_from(record_count) {
-        Ok(count) if (1..=RECORDS_MAX).contains(&count) => count,
+        Ok(count @ 1..=RECORDS_MAX) => count,
+        Ok(0) if last_offset_delta >= 0 => 0,
         _ => return Err(BatchError::RecordCount { record_count, record_count_max: RECORDS_MAX }),
     };
-    if u32::try_from(last_offset_delta) != Ok(count - 1) {
-        return Err(BatchError::LastOffsetDelta { last_offset_delta, record_count: count });
+    match u32::try_from(last_offset_delta) {
+        Ok(delta) if count <= delta + 1 => Ok((count, delta)),
+        _ => Err(BatchError::LastOffsetDelta { last_offset_delta, record_count: count }),
     }
-    Ok(count)
 }
 
 fn check_base_offset(base_offset: i64, last_offset_delta: u32) -> Result<u64, BatchError> {
@@ -366,9 +389,9 @@ mod tests {
     #[test]
     fn counts_must_agree_with_each_other_and_with_the_size() {
         let none = BatchError::RecordCount { record_count: 0, record_count_max: RECORDS_MAX };
-        assert_eq!(parse_with(57, &[0; 4]), Err(none));
+        assert_eq!(parse_with(57, &[0; 4]).unwrap().check_dense(), Err(none));
         let delta = BatchError::LastOffsetDelta { last_offset_delta: 1, record_count: 1 };
-        assert_eq!(parse_with(23, &[0, 0, 0, 1]), Err(delta));
+        assert_eq!(parse_with(23, &[0, 0, 0, 1]).unwrap().check_dense(), Err(delta));
 
         let mut lying = [0; 38];
         lying[3] = 1;

@@ -8,6 +8,7 @@
 //! - `record` and `varint` encode one record; `codec` compresses within limits.
 //! - `builder` encodes records into a batch; `records` decodes them.
 //! - `view` reads records without copying; `thinned` removes records from a batch.
+//! - `sparse` builds the batches with gaps that compaction and erasure leave.
 //! - `envelope` has the headers that make a record an event.
 //! - `partitioner` maps a key to its partition.
 //! - `limits` has all bounds, and `error` all decoding errors.
@@ -26,6 +27,7 @@ mod limits;
 mod partitioner;
 mod record;
 mod records;
+pub mod sparse;
 mod stored;
 mod thinned;
 pub mod transactional;

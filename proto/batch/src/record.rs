@@ -141,6 +141,8 @@ pub(crate) struct ReadPosition {
     pub(crate) start: usize,
     /// Index of the next record.
     pub(crate) index: u32,
+    /// The least offset delta of the next record.
+    delta_min: u32,
     /// Number of headers in the earlier records.
     header_count: u32,
 }
@@ -166,8 +168,11 @@ pub(crate) fn read<'a>(
         .checked_add(delta_ms)
         .ok_or(RecordFault::Timestamp { base_timestamp_ms, delta_ms })?;
     let offset_delta = cursor.varint()?;
-    if u32::try_from(offset_delta) != Ok(position.index) {
-        return Err(RecordFault::OffsetDelta { offset_delta, expected: position.index });
+    // The later records need their offsets too, so a batch without gaps allows one value.
+    let delta_max = batch.last_offset_delta - (batch.record_count - position.index - 1);
+    let delta = offset_delta.cast_unsigned();
+    if !(position.delta_min..=delta_max).contains(&delta) {
+        return Err(RecordFault::OffsetDelta { offset_delta, expected: position.delta_min });
     }
     let key = cursor.field("key length")?;
     let value = cursor.field("value length")?;
@@ -177,7 +182,8 @@ pub(crate) fn read<'a>(
     if cursor.at != cursor.end {
         return Err(RecordFault::BytesAfterFields { extra_bytes: cursor.end - cursor.at });
     }
-    let offset = batch.base_offset + u64::from(position.index);
+    let offset = batch.base_offset + u64::from(delta);
+    position.delta_min = delta + 1;
     position.start = cursor.end;
     position.index += 1;
     position.header_count += header_count;

@@ -124,11 +124,12 @@ impl<'a> Views<'a> {
         let _attributes = record.take(1)?;
         let timestamp_ms = self.header.base_timestamp_ms.saturating_add(record.number()?);
         let timestamp_ms = self.header.timestamp_of(timestamp_ms);
-        let _offset_delta = record.number()?;
+        let offset_delta = record.number()?;
         let key = record.field()?;
         let value = record.field()?;
         let _header_count = record.number()?;
-        let offset = self.header.base_offset + u64::from(self.index);
+        let offset_delta = u32::try_from(offset_delta).ok().filter(|_| self.header.has_gaps());
+        let offset = self.header.base_offset + u64::from(offset_delta.unwrap_or(self.index));
         let headers = Headers { encoded: record, listed: &[] };
         Ok(RecordView { offset, timestamp_ms, key, value, headers })
     }

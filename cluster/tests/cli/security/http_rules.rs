@@ -14,11 +14,13 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("list_topics list_groups", "", ""),
     ("append append_to_key", "{}", "write topic:t"),
     ("append_atomic", r#"{"parts":[{"topic":"t","events":[1]}]}"#, "write topic:t"),
-    ("read follow list_keys read_key state history diff", "", "read topic:t"),
+    ("read follow list_keys read_key state history diff prove", "", "read topic:t"),
     ("get trace", "?id=1&topics=t", "read topic:t"),
     ("describe_topic list_partitions", "", "describe topic:t"),
     ("create_topic", r#"{"name":"t"}"#, "create topic:t"),
     ("alter_topic", r#"{"settings":{"retention.ms":"7d"}}"#, "alter-configs topic:t"),
+    ("erase", r#"{"key":"k"}"#, "delete topic:t"),
+    ("verify", "", "cluster-action cluster"),
     ("delete_topic", "", "delete topic:t"),
     ("poll", r#"{"topic":"t"}"#, "read group:g, read topic:t"),
     (
@@ -30,7 +32,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("leave", "", "read group:g"),
     ("describe_group", "", "describe group:g"),
     ("delete_group", "", "delete group:g"),
-    ("health list_nodes traffic latency describe_access", "", "describe cluster"),
+    ("health list_nodes traffic latency integrity describe_access", "", "describe cluster"),
 ];
 
 #[tokio::test]

@@ -23,6 +23,10 @@ pub const AUDIT_TOPIC: &str = "_audit";
 
 /// The fixed id of the audit topic. Distinguishes it from an older user topic of the same name.
 pub const AUDIT_ID: TopicId = TopicId(uuid::Uuid::from_bytes(*b"quipu:the _audit"));
+/// The id of the topic `_repairs`, in which the nodes record damage.
+pub const REPAIRS_ID: TopicId = TopicId(uuid::Uuid::from_bytes(*b"quipu:a _repairs"));
+/// The topics that Kafka clients see as internal.
+pub const SYSTEM_TOPIC_IDS: [TopicId; 2] = [AUDIT_ID, REPAIRS_ID];
 
 /// The wildcard in a rule: any user, address or name.
 pub const ANY: &str = "*";

@@ -418,6 +418,13 @@ pub fn name_of(metadata: &MetadataState, id: GroupId, group: &GroupRecord) -> St
     }
 }
 
+/// The display name of a Raft group that may be gone.
+#[must_use]
+pub fn group_name(metadata: &MetadataState, id: GroupId) -> String {
+    let group = metadata.groups().get(&id);
+    group.map_or_else(|| format!("group {id}"), |group| name_of(metadata, id, group))
+}
+
 /// The highest severity among `findings`; `None` if there are none.
 #[must_use]
 pub fn worst(findings: &[Finding]) -> Option<Severity> {

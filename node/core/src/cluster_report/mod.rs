@@ -13,7 +13,7 @@ mod status;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::health::{
-    Finding, HealthIssueKind, Severity, Table, TableUsage, findings, groups_needing,
+    Finding, HealthIssueKind, Severity, Table, TableUsage, findings, group_name, groups_needing,
     mixed_versions, name_of, not_served, worst,
 };
 pub use self::status::{NodeStatus, Phase, node_status};

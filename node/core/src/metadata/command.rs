@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::{
-    AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic, MoreAddresses, NodeState,
-    PlaceGroup,
+    AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic, Erase, ErasureReport,
+    MoreAddresses, NodeState, PlaceGroup, SigningKey,
 };
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -47,6 +47,9 @@ const KIND_CONFIGURE: u8 = 33;
 const KIND_CREATE_ASSIGNED_TOPIC: u8 = 34;
 const KIND_ADD_ASSIGNED_PARTITIONS: u8 = 35;
 const KIND_SET_MORE_ADDRESSES: u8 = 40;
+const KIND_ERASE: u8 = 41;
+const KIND_REPORT_ERASURES: u8 = 42;
+const KIND_INIT_SIGNING_KEY: u8 = 43;
 
 /// A command of the metadata group. Every command is idempotent, so it may be retried after an
 /// unknown outcome. The exception is harmless: a retry allocates another block of producer ids.
@@ -123,6 +126,12 @@ pub enum MetadataCommand {
         /// Replaces the previous addresses.
         addresses: MoreAddresses,
     },
+    /// Begins the erasure of a key.
+    Erase(Erase),
+    /// Records how far a node is with erasures.
+    ReportErasures(ErasureReport),
+    /// Sets the key that signs tree heads, unless there is one.
+    InitSigningKey(SigningKey),
     /// Raises the finalized feature level. Proposed only when every member supports it.
     FinalizeLevel { level: FeatureLevel },
 }
@@ -182,6 +191,9 @@ impl MetadataCommand {
             | MetadataCommand::FinalizeLevel { .. } => FeatureLevel::MEMBERSHIP,
             MetadataCommand::SetKafkaAddress { .. } => FeatureLevel::KAFKA,
             MetadataCommand::SetMoreAddresses { .. } => FeatureLevel::LISTENERS,
+            MetadataCommand::Erase(_)
+            | MetadataCommand::ReportErasures(_)
+            | MetadataCommand::InitSigningKey(_) => FeatureLevel::BLOCKS,
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
             MetadataCommand::ChangeAccess(changes) => changes.known_since(),
             MetadataCommand::ConfigureTopic(configure)
@@ -241,6 +253,9 @@ impl MetadataCommand {
             MetadataCommand::SetKafkaAddress { .. } => KIND_SET_KAFKA_ADDRESS,
             MetadataCommand::SetMoreAddresses { .. } => KIND_SET_MORE_ADDRESSES,
             MetadataCommand::FinalizeLevel { .. } => KIND_FINALIZE_LEVEL,
+            MetadataCommand::Erase(_) => KIND_ERASE,
+            MetadataCommand::ReportErasures(_) => KIND_REPORT_ERASURES,
+            MetadataCommand::InitSigningKey(_) => KIND_INIT_SIGNING_KEY,
         }
     }
 
@@ -301,6 +316,9 @@ impl MetadataCommand {
                 writer.option(address.as_ref(), |writer, address| address.write(writer));
             }
             MetadataCommand::FinalizeLevel { level } => level.write(writer),
+            MetadataCommand::Erase(request) => request.write(writer),
+            MetadataCommand::ReportErasures(report) => report.write(writer),
+            MetadataCommand::InitSigningKey(key) => writer.raw(&key.0),
         }
     }
 
@@ -382,6 +400,9 @@ impl MetadataCommand {
             KIND_FINALIZE_LEVEL => {
                 MetadataCommand::FinalizeLevel { level: FeatureLevel::read(reader)? }
             }
+            KIND_ERASE => MetadataCommand::Erase(Erase::read(reader)?),
+            KIND_REPORT_ERASURES => MetadataCommand::ReportErasures(ErasureReport::read(reader)?),
+            KIND_INIT_SIGNING_KEY => MetadataCommand::InitSigningKey(SigningKey(reader.array()?)),
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

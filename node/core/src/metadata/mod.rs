@@ -12,9 +12,11 @@
 //! - `moves`: plans the moves off a node that is being removed;
 //! - `levels`: the finalized feature level; `rebalance`: plans an even distribution;
 //! - `listeners`: additional addresses; `placement`: places new groups;
+//! - `erasures`: their progress; `signing_key`: the key of proofs;
 //! - `snapshot`: the encoding of the state.
 
 mod command;
+mod erasures;
 mod levels;
 mod listeners;
 mod membership;
@@ -24,6 +26,7 @@ mod outcome;
 pub mod placement;
 mod rebalance;
 mod settings;
+mod signing_key;
 mod snapshot;
 mod topic_commands;
 mod topics;
@@ -34,11 +37,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::command::{Bootstrap, MetadataCommand, NodeSpec, RegisterNode};
+pub use self::erasures::{Erase, Erasure, ErasureReport, Erasures};
 pub use self::listeners::MoreAddresses;
 pub use self::membership::{NodeState, PlaceGroup, PlacementError};
 pub use self::moves::Move;
 pub use self::outcome::{InvalidBootstrapError, MetadataOutcome};
 pub use self::rebalance::{Change, rebalance};
+pub use self::signing_key::SigningKey;
 pub use self::topic_commands::{AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic};
 use crate::access::{Access, AccessChanges};
 use crate::features::FeatureLevel;
@@ -66,6 +71,8 @@ pub struct MetadataState {
     removed: Vec<NodeUuid>,
     /// Shared, because the state is copied for each command.
     access: Arc<Access>,
+    erasures: Arc<Erasures>,
+    signing_key: Option<SigningKey>,
     settings: Settings,
     topics: BTreeMap<TopicName, TopicRecord>,
     groups: BTreeMap<GroupId, GroupRecord>,
@@ -161,6 +168,8 @@ impl Default for MetadataState {
             nodes: BTreeMap::new(),
             removed: Vec::new(),
             access: Arc::default(),
+            erasures: Arc::default(),
+            signing_key: None,
             settings: Settings::default(),
             topics: BTreeMap::new(),
             groups: BTreeMap::new(),
@@ -217,6 +226,9 @@ impl MetadataState {
             MetadataCommand::SetKafkaAddress { node, address } => {
                 self.set_kafka_address(*node, address.as_ref())
             }
+            MetadataCommand::Erase(request) => self.erase(request),
+            MetadataCommand::ReportErasures(report) => self.report_erasures(at.index, report),
+            MetadataCommand::InitSigningKey(key) => self.init_signing_key(*key),
             MetadataCommand::FinalizeLevel { level } => self.finalize_level(*level),
         }
     }

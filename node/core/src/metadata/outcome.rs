@@ -72,6 +72,10 @@ pub enum MetadataOutcome {
     SettingsStale,
     /// The settings of all topics, nodes and groups would exceed their limit.
     SettingsFull,
+    /// The erasure was begun, by this command or an earlier attempt.
+    ErasureBegun { id: u64 },
+    /// The cluster has reached its limit of open erasures.
+    ErasuresFull,
     /// One of the settings can only be set when the topic is created.
     SettingFixed,
     /// The topic is deleted; its replicas retire.
@@ -188,6 +192,7 @@ impl MetadataOutcome {
             | MetadataOutcome::Configured
             | MetadataOutcome::SettingsStale
             | MetadataOutcome::SettingsFull
+            | MetadataOutcome::ErasuresFull
             | MetadataOutcome::KeysStay => {}
             MetadataOutcome::AlreadyBootstrapped { cluster_id } => cluster_id.write(&mut writer),
             MetadataOutcome::InvalidBootstrap { fault } => fault.write(&mut writer),
@@ -207,6 +212,7 @@ impl MetadataOutcome {
                 writer.u32(wanted);
                 writer.u32(most);
             }
+            MetadataOutcome::ErasureBegun { id } => writer.u64(id),
             MetadataOutcome::ProducerIds { first, count } => {
                 writer.u64(first);
                 writer.u32(count);
@@ -285,6 +291,8 @@ impl MetadataOutcome {
             MetadataOutcome::Configured => 48,
             MetadataOutcome::SettingsStale => 49,
             MetadataOutcome::SettingsFull => 50,
+            MetadataOutcome::ErasureBegun { .. } => 60,
+            MetadataOutcome::ErasuresFull => 61,
         }
     }
 
@@ -344,6 +352,8 @@ impl MetadataOutcome {
             48 => MetadataOutcome::Configured,
             49 => MetadataOutcome::SettingsStale,
             50 => MetadataOutcome::SettingsFull,
+            60 => MetadataOutcome::ErasureBegun { id: reader.u64()? },
+            61 => MetadataOutcome::ErasuresFull,
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

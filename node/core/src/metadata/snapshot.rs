@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::topic_commands::partitions_max;
 use super::{
     GroupKind, GroupRecord, MetadataState, MoreAddresses, NodeRecord, NodeState, Replica,
-    TopicRecord,
+    SigningKey, TopicRecord,
 };
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -41,6 +41,8 @@ const SECTION_END: u8 = 0;
 const SECTION_TOPIC_OVERRIDES: u8 = 1;
 const SECTION_SETTINGS: u8 = 2;
 const SECTION_MORE_ADDRESSES: u8 = 3;
+const SECTION_ERASURES: u8 = 4;
+const SECTION_SIGNING_KEY: u8 = 5;
 
 const KIND_METADATA: u8 = 1;
 const KIND_COORDINATOR: u8 = 2;
@@ -190,6 +192,14 @@ impl MetadataState {
             writer.u8(SECTION_MORE_ADDRESSES);
             self.nodes.values().for_each(|node| node.more_addresses.write(writer));
         }
+        if !self.erasures.is_empty() {
+            writer.u8(SECTION_ERASURES);
+            self.write_erasures(writer);
+        }
+        if let Some(key) = self.signing_key {
+            writer.u8(SECTION_SIGNING_KEY);
+            writer.raw(&key.0);
+        }
         writer.u8(SECTION_END);
     }
 
@@ -211,6 +221,8 @@ impl MetadataState {
                         node.more_addresses = MoreAddresses::read(reader)?;
                     }
                 }
+                SECTION_ERASURES => self.read_erasures(reader)?,
+                SECTION_SIGNING_KEY => self.signing_key = Some(SigningKey(reader.array()?)),
                 _ => return Err(reader.unknown_kind(tag)),
             }
             previous = tag;

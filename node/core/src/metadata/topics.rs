@@ -11,7 +11,7 @@ use super::{
 };
 use crate::features::FeatureLevel;
 use crate::ids::{GroupId, NodeUuid, ReplicaId, TopicId, TopicName};
-use crate::limits::{GROUPS_MAX, TOPIC_PARTITIONS_MAX};
+use crate::limits::{GROUP_IDS_MAX, GROUPS_MAX, TOPIC_PARTITIONS_MAX};
 use crate::settings::Overrides;
 use crate::topic_config::ConfigChange;
 
@@ -199,7 +199,7 @@ impl MetadataState {
 
     fn check_group_limit(&self, partitions: u32) -> Result<(), MetadataOutcome> {
         let groups = usize::try_from(partitions).ok().map(|more| self.groups.len() + more);
-        let has_ids = self.group_next.0.checked_add(partitions).is_some();
+        let has_ids = self.group_next.0.saturating_add(partitions) <= GROUP_IDS_MAX;
         if groups.is_some_and(|groups| groups <= GROUPS_MAX) && has_ids {
             Ok(())
         } else {

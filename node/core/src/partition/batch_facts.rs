@@ -124,6 +124,7 @@ mod tests {
             bytes[at..end].copy_from_slice(&value[..end - at]);
             if let Ok(header) = BatchHeader::parse(&bytes)
                 && header.size_bytes() == bytes.len()
+                && header.check_dense().is_ok()
             {
                 let facts = batch_facts(&bytes).expect("accepted by the edge");
                 prop_assert_eq!(facts.record_count, header.record_count);

@@ -7,12 +7,14 @@
 //!
 //! The layout is in `docs/formats/commands.md`.
 
+mod clean;
 mod maintenance;
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
+pub use self::clean::{Clean, CleanStep};
 pub use self::maintenance::{AdvanceStart, IndexKeys, Trim};
 use super::TransactionStep;
 use super::ids::BatchIds;
@@ -37,6 +39,7 @@ const KIND_TRIM: u8 = 4;
 const KIND_APPEND_UNIQUE: u8 = 5;
 const KIND_APPEND_UNIQUE_KEYED: u8 = 6;
 const KIND_INDEX_KEYS: u8 = 7;
+const KIND_CLEAN: u8 = 8;
 
 const FLAG_CONDITIONAL: u8 = 1;
 const FLAG_ANY_SEQUENCE: u8 = 2;
@@ -62,6 +65,8 @@ pub enum LogCommand {
     Trim(Trim),
     /// Builds the key index of a topic that had records before it had `keys=indexed`.
     IndexKeys(IndexKeys),
+    /// One step of compaction, of an erasure, or of sealing records for proofs.
+    Clean(Clean),
 }
 
 /// The batches of one entry. Each is accepted or rejected on its own.
@@ -110,6 +115,7 @@ impl LogCommand {
             LogCommand::AdvanceStart(advance) => advance.encode(),
             LogCommand::Trim(trim) => trim.encode(),
             LogCommand::IndexKeys(command) => command.encode(),
+            LogCommand::Clean(clean) => clean.encode(),
         }
     }
 
@@ -142,6 +148,7 @@ impl LogCommand {
             KIND_ADVANCE_START => LogCommand::AdvanceStart(AdvanceStart::read(&mut reader)?),
             KIND_TRIM => LogCommand::Trim(Trim::read(&mut reader)?),
             KIND_INDEX_KEYS => LogCommand::IndexKeys(IndexKeys::read(&mut reader)?),
+            KIND_CLEAN => LogCommand::Clean(Clean::read(&mut reader)?),
             kind => return Err(reader.unknown_kind(kind)),
         };
         let needed =
@@ -161,6 +168,7 @@ impl LogCommand {
             LogCommand::AdvanceStart(advance) => advance.time,
             LogCommand::Trim(trim) => trim.time,
             LogCommand::IndexKeys(command) => command.time,
+            LogCommand::Clean(clean) => clean.time,
         }
     }
 

@@ -14,6 +14,7 @@
 //! - `transactions`, `intents`: batches and markers of transactions, and their locks;
 //! - `on_disk`, `page`: keys and ids outside memory, and their transfer to a new replica;
 //! - `checkpoint_list`, `retention`: checkpoints, and which prefix may be deleted;
+//! - `sealed`, `erased_keys`: records that have moved into blocks, and those to be erased;
 //! - `persist`: the encoding of the state.
 
 mod back_pointer;
@@ -22,6 +23,7 @@ mod batch_facts;
 mod chain_hash;
 mod checkpoint_list;
 mod command;
+mod erased_keys;
 mod ids;
 mod index_record;
 mod intents;
@@ -32,6 +34,7 @@ mod page;
 mod persist;
 mod producers;
 pub mod retention;
+mod sealed;
 mod transactions;
 
 use std::sync::Arc;
@@ -43,7 +46,10 @@ use self::batch::EntryChanges;
 pub use self::chain_hash::ChainHash;
 pub use self::checkpoint_list::CheckpointLimits;
 use self::checkpoint_list::{CheckpointList, LogEnd};
-pub use self::command::{AdvanceStart, Append, AppendBatch, IndexKeys, LogCommand, Trim};
+pub use self::command::{
+    AdvanceStart, Append, AppendBatch, Clean, CleanStep, IndexKeys, LogCommand, Trim,
+};
+pub use self::erased_keys::{ErasedKeys, KeyDigest};
 use self::ids::IdWindow;
 pub use self::ids::{BatchIds, IdRow, Repeats};
 pub use self::index_record::{IndexRecord, IndexedBatch};
@@ -59,6 +65,7 @@ pub use self::persist::{
     checkpoint_without_keys,
 };
 use self::producers::Producers;
+pub use self::sealed::{PassResult, Sealed};
 use self::transactions::Transactions;
 pub use self::transactions::{Aborted, TransactionStep};
 use crate::ids::ProducerId;
@@ -71,7 +78,7 @@ use crate::zoo::{self, Bug};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PartitionState {
     next_offset: u64,
-    /// The first stored offset: that of a checkpoint, or 0.
+    /// The first offset in the Raft log: that of a checkpoint, or 0.
     log_start: u64,
     /// Records before this offset are deleted, but still stored. Either 0 or above `log_start`.
     trimmed: u64,
@@ -93,6 +100,8 @@ pub struct PartitionState {
     disk: Option<DiskTables>,
     checkpoint_list: CheckpointList,
     transactions: Transactions,
+    /// If set, it has the first readable offset, and `trimmed` is 0.
+    sealed: Option<Arc<Sealed>>,
 }
 
 /// The last applied Raft membership. The bytes are opaque here; the Raft layer interprets them.
@@ -125,6 +134,7 @@ impl PartitionState {
             disk: None,
             checkpoint_list: CheckpointList::new(limits),
             transactions: Transactions::default(),
+            sealed: None,
         }
     }
 
@@ -217,21 +227,12 @@ impl PartitionState {
         let time = self.advance_time(advance.time);
         let mut applied = Applied { time, ..Applied::default() };
         let target = self.checkpoint_list.find(advance.checkpoint_index);
-        if let Some(checkpoint) =
-            target.filter(|checkpoint| checkpoint.next_offset > self.log_start)
-        {
-            assert!(
-                checkpoint.position < at,
-                "checkpoint {} is not before {at}",
-                checkpoint.position
-            );
-            let moved =
-                LogStartMoved { checkpoint, from: self.log_start, to: checkpoint.next_offset };
-            self.log_start = checkpoint.next_offset;
-            self.trimmed = if self.trimmed > self.log_start { self.trimmed } else { 0 };
-            applied.checkpoints_removed =
-                self.checkpoint_list.remove_below(checkpoint.position.index);
-            applied.log_start_moved = Some(moved);
+        if self.sealed.is_some() {
+            if self.sealed_at(at).is_some() {
+                self.purge_sealed(advance.checkpoint_index, &mut applied);
+            }
+        } else if let Some(checkpoint) = target.filter(|it| it.next_offset > self.log_start) {
+            self.move_start(checkpoint, &mut applied);
         }
         let (checkpoint, thinned_out) = self.make_checkpoint_if_due(at);
         applied.checkpoint = checkpoint;
@@ -249,7 +250,11 @@ impl PartitionState {
         self.advance_to(at);
         let time = self.advance_time(trim.time);
         if trim.before > self.log_start() && trim.before <= self.next_offset {
-            self.trimmed = trim.before;
+            if self.sealed.is_none() {
+                self.trimmed = trim.before;
+            } else if let Some(sealed) = self.sealed_at(at) {
+                sealed.log_start = trim.before;
+            }
         }
         let (checkpoint, checkpoints_removed) = self.make_checkpoint_if_due(at);
         Applied { time, checkpoint, checkpoints_removed, ..Applied::default() }
@@ -282,7 +287,10 @@ impl PartitionState {
     /// The first readable offset.
     #[must_use]
     pub fn log_start(&self) -> u64 {
-        self.log_start.max(self.trimmed)
+        match &self.sealed {
+            Some(sealed) => sealed.log_start.min(self.next_offset),
+            None => self.log_start.max(self.trimmed),
+        }
     }
 
     /// Hash over all accepted batches below [`next_offset`](Self::next_offset), from offset 0.
@@ -309,7 +317,7 @@ impl PartitionState {
         self.bytes_total
     }
 
-    /// Payload bytes of the appends that retention has not deleted.
+    /// Payload bytes of the appends that are still in the log, plus the size of the blocks.
     #[must_use]
     pub fn bytes_kept(&self) -> u64 {
         let start = self
@@ -317,7 +325,8 @@ impl PartitionState {
             .checkpoints
             .first()
             .filter(|checkpoint| checkpoint.next_offset == self.log_start);
-        self.bytes_total - start.map_or(0, |checkpoint| checkpoint.bytes_total)
+        let sealed_bytes = self.sealed.as_ref().map_or(0, |sealed| sealed.bytes);
+        sealed_bytes + self.bytes_total - start.map_or(0, |checkpoint| checkpoint.bytes_total)
     }
 
     /// The log's time at the last entry that had one.
@@ -396,6 +405,15 @@ impl PartitionState {
         self.time_last
     }
 
+    fn move_start(&mut self, checkpoint: CheckpointSummary, applied: &mut Applied) {
+        let CheckpointSummary { position, next_offset: to, .. } = checkpoint;
+        assert!(Some(position) < self.applied, "checkpoint {position} is not in the past");
+        let from = std::mem::replace(&mut self.log_start, to);
+        self.trimmed = if self.trimmed > to { self.trimmed } else { 0 };
+        applied.checkpoints_removed = self.checkpoint_list.remove_below(position.index);
+        applied.log_start_moved = Some(LogStartMoved { checkpoint, from, to });
+    }
+
     fn make_checkpoint_if_due(&mut self, at: RaftPosition) -> (Option<Checkpoint>, Vec<u64>) {
         let time = self.time_last;
         let time_first = *self.time_first.get_or_insert(time);
@@ -404,6 +422,11 @@ impl PartitionState {
         if !self.checkpoint_list.is_due(LogEnd { next_offset, bytes_total, time, time_first }) {
             return (None, Vec::new());
         }
+        self.make_checkpoint(at)
+    }
+
+    fn make_checkpoint(&mut self, at: RaftPosition) -> (Option<Checkpoint>, Vec<u64>) {
+        let Self { next_offset, bytes_total, time_last: time, .. } = *self;
         let number = self.checkpoint_list.number_next();
         let summary = CheckpointSummary { number, position: at, next_offset, bytes_total, time };
         if let Some(disk) = &mut self.disk {

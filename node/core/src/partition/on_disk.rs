@@ -119,7 +119,8 @@ impl PartitionState {
             pointer_rows.push(PointerRow { base_offset, pointers });
         }
         // A replica that started from a checkpoint never had the records before it.
-        pointer_rows.retain(|row| row.offsets().end > self.log_start);
+        let stored_from = self.sealed.as_ref().map_or(self.log_start, |it| it.offsets.start);
+        pointer_rows.retain(|row| row.offsets().end > stored_from);
         let EntryChanges { keys: keys_changed, keys_replaced, .. } = changes;
         Applied { time, keys_changed, keys_replaced, pointer_rows, ..Applied::default() }
     }

@@ -366,6 +366,7 @@ fn decode_head(mut head: Bytes) -> Result<PartitionState, DecodeError> {
         disk: None,
         checkpoint_list: CheckpointList::new(limits),
         transactions,
+        sealed: None,
     };
     if version == HEAD_UNIQUE_VERSION {
         state.ids = Some(IdWindow::starting_at(reader.u64()?));

@@ -16,7 +16,9 @@ pub const TOPIC: &[Definition] = &[
     stored("cleanup.policy", "delete", Words(&["compact", "delete"]))
         .default_from("log.cleanup.policy")
         .sets(Setting::CleanupPolicy)
-        .effect("With delete, retention deletes old records. Without it, all records are kept."),
+        .effect(
+            "With delete, retention applies. With compact, only the last record of a key stays.",
+        ),
     stored("retention.ms", "-1", Long(-1))
         .default_from("log.retention.ms")
         .sets(Setting::RetentionMs)
@@ -51,8 +53,12 @@ pub const TOPIC: &[Definition] = &[
         .default_from("unclean.leader.election.enable"),
     stored("max.decompressed.message.bytes", "2147483639", Int(1, 2_147_483_639))
         .default_from("max.decompressed.message.bytes"),
-    stored("segment.bytes", "1073741824", Int(14, INT_MAX)).default_from("log.segment.bytes"),
-    stored("segment.ms", "604800000", Long(1)).default_from("log.roll.ms"),
+    stored("segment.bytes", "1073741824", Int(14, INT_MAX))
+        .default_from("log.segment.bytes")
+        .effect("Compaction waits for this many new bytes, at most checkpoint.bytes."),
+    stored("segment.ms", "604800000", Long(1))
+        .default_from("log.roll.ms")
+        .effect("Compaction waits this long for them, at most checkpoint.ms."),
     stored("segment.jitter.ms", "0", Long(0)).default_from("log.roll.jitter.ms"),
     stored("segment.index.bytes", "10485760", Int(4, INT_MAX))
         .default_from("log.index.size.max.bytes"),
@@ -63,12 +69,17 @@ pub const TOPIC: &[Definition] = &[
     stored("file.delete.delay.ms", "60000", Long(0)).default_from("log.segment.delete.delay.ms"),
     stored("preallocate", "false", Boolean).default_from("log.preallocate"),
     stored("delete.retention.ms", "86400000", Long(0))
-        .default_from("log.cleaner.delete.retention.ms"),
-    stored("min.compaction.lag.ms", "0", Long(0)).default_from("log.cleaner.min.compaction.lag.ms"),
+        .default_from("log.cleaner.delete.retention.ms")
+        .effect("How long a tombstone stays after compaction has reached it."),
+    stored("min.compaction.lag.ms", "0", Long(0))
+        .default_from("log.cleaner.min.compaction.lag.ms")
+        .effect("Compaction leaves records alone that are younger than this."),
     stored("max.compaction.lag.ms", LONG_MAX, Long(1))
-        .default_from("log.cleaner.max.compaction.lag.ms"),
+        .default_from("log.cleaner.max.compaction.lag.ms")
+        .effect("Compaction begins when a new record is this old, whatever the ratio."),
     stored("min.cleanable.dirty.ratio", "0.5", Ratio)
-        .default_from("log.cleaner.min.cleanable.ratio"),
+        .default_from("log.cleaner.min.cleanable.ratio")
+        .effect("Compaction begins when this part of the bytes is new."),
     stored("leader.replication.throttled.replicas", "", Replicas),
     stored("follower.replication.throttled.replicas", "", Replicas),
     stored("remote.storage.enable", "false", Boolean),
@@ -94,11 +105,27 @@ pub(super) const SCHEMA_REGISTRY: Definition = stored("schema.registry.url", "",
 pub(super) const LATENCY_MODE: Definition =
     stored("latency.mode", "enforce", Word(&["enforce", "observe"]))
         .effect("Whether nodes hold bulk work back, or only report what they would do.");
+pub(super) const ERASE_WITHIN: Definition = stored("erase.within.ms", "604800000", Long(1_000))
+    .effect("The time in which erased and deleted records leave the files of all nodes.");
+pub(super) const SCRUB_INTERVAL: Definition = stored("scrub.interval.ms", "604800000", Long(1_000))
+    .effect("The time from the end of a node's scrub to the start of its next one.");
+pub(super) const SCRUB_RATE: Definition =
+    stored("scrub.bytes.per.second", "20971520", Long(65_536))
+        .effect("How fast a node reads when it scrubs in the background.");
+
 const _: () = assert!(TOPIC_PARTITIONS_MAX == 4_096);
 
 /// The settings that exist only cluster-wide.
-pub(super) const CLUSTER: &[Definition] =
-    &[AUTO_CREATE_TOPICS, PARTITIONS, OFFSETS_RETENTION, SCHEMA_REGISTRY, LATENCY_MODE];
+pub(super) const CLUSTER: &[Definition] = &[
+    AUTO_CREATE_TOPICS,
+    PARTITIONS,
+    OFFSETS_RETENTION,
+    SCHEMA_REGISTRY,
+    LATENCY_MODE,
+    ERASE_WITHIN,
+    SCRUB_INTERVAL,
+    SCRUB_RATE,
+];
 
 /// The broker settings that Kafka's tools change at run time. Listeners, certificates and
 /// connection limits are omitted on purpose: an operator must not believe that they were changed.

@@ -16,8 +16,9 @@ use std::sync::Arc;
 
 pub use self::catalog::TOPIC;
 use self::catalog::{
-    AUTO_CREATE_TOPICS, CLUSTER, GROUP, GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT,
-    LATENCY_MODE, NODE, OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY,
+    AUTO_CREATE_TOPICS, CLUSTER, ERASE_WITHIN, GROUP, GROUP_HEARTBEAT_INTERVAL,
+    GROUP_SESSION_TIMEOUT, LATENCY_MODE, NODE, OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY,
+    SCRUB_INTERVAL, SCRUB_RATE,
 };
 pub use self::definition::{Definition, Edit, EditKind, Source, Values};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -175,6 +176,22 @@ impl Settings {
         self.get(&Scope::Cluster, LATENCY_MODE.name) == Some("observe")
     }
 
+    /// The time in which erased and deleted records must leave all files.
+    #[must_use]
+    pub fn erase_within_ms(&self) -> u64 {
+        self.long(&ERASE_WITHIN)
+    }
+
+    #[must_use]
+    pub fn scrub_interval_ms(&self) -> u64 {
+        self.long(&SCRUB_INTERVAL)
+    }
+
+    #[must_use]
+    pub fn scrub_bytes_per_second(&self) -> u64 {
+        self.long(&SCRUB_RATE)
+    }
+
     /// The URL of the cluster's schema registry.
     #[must_use]
     pub fn schema_registry(&self) -> Option<&str> {
@@ -293,6 +310,11 @@ impl Settings {
 
     fn get(&self, scope: &Scope, name: &str) -> Option<&str> {
         self.0.get(scope)?.get(name)
+    }
+
+    /// A positive setting of the cluster.
+    fn long(&self, definition: &Definition) -> u64 {
+        self.value(&Scope::Cluster, definition).0.parse().unwrap_or(u64::MAX)
     }
 
     /// The number that was set, unless it is negative.

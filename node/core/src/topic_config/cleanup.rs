@@ -1,5 +1,5 @@
 //! `cleanup.policy`: whether retention may delete records. Kafka's tools expect to read the value
-//! back as they set it. Compaction is not implemented, so a compacted topic keeps all records.
+//! back as they set it. `compaction` says when `compact` takes effect.
 
 /// What happens to old records.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -7,7 +7,7 @@ pub enum CleanupPolicy {
     /// Retention deletes them.
     #[default]
     Delete,
-    /// Nothing is deleted, because the latest value of a key may be anywhere in the log.
+    /// Retention deletes nothing, because the latest value of a key may be anywhere in the log.
     Compact,
     /// Retention deletes them, as it may in Kafka.
     CompactDelete,

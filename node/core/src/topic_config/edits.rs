@@ -1,5 +1,6 @@
 //! A topic's settings as clients edit and read them: ours, and all of Kafka's.
 
+use super::compaction::PROOFS;
 use super::latency::LATENCY_P99;
 use super::{ConfigChange, ConfigError, Partitioner, Setting, TopicConfig, event_format_setting};
 use crate::features::FeatureLevel;
@@ -23,6 +24,7 @@ impl TopicConfig {
             config.partitioner = Some(Partitioner::Murmur2);
         }
         config.default_ids_scope(level);
+        config.confirm_cleanup(None, level);
         Ok(config)
     }
 
@@ -66,6 +68,8 @@ impl TopicConfig {
                 self.edit_event_format(name, edit)?;
             } else if edit.name == LATENCY_P99 {
                 self.edit_latency(edit)?;
+            } else if edit.name == PROOFS {
+                self.edit_proofs(edit)?;
             } else {
                 self.edit_own(Setting::from_name(&edit.name)?, edit, cluster)?;
             }

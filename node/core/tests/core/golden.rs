@@ -14,7 +14,7 @@ use node_core::event_index::{Catalog, Page};
 use node_core::groups::{GroupCommand, GroupTable};
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState};
 use node_core::partition::{
-    Aborted, IdRow, IndexRecord, KeyTable, LogCommand, PartitionState, PointerRow, SeenId,
+    Aborted, IdRow, IndexRecord, KeyTable, LogCommand, PartitionState, PointerRow, Sealed, SeenId,
     SnapshotPage,
 };
 use node_core::time_ranges::TimeRanges;
@@ -22,7 +22,7 @@ use node_core::time_ranges::TimeRanges;
 /// Decodes bytes and encodes them again.
 type Again = fn(Bytes) -> Result<Bytes, DecodeError>;
 
-const AGAIN: [(&str, Again); 16] = [
+const AGAIN: [(&str, Again); 17] = [
     ("log-command", |bytes| LogCommand::decode(bytes).map(|value| value.encode())),
     ("group-command", |bytes| GroupCommand::decode(bytes).map(|value| value.encode())),
     ("metadata-command", |bytes| MetadataCommand::decode(bytes).map(|value| value.encode())),
@@ -33,6 +33,7 @@ const AGAIN: [(&str, Again); 16] = [
     ("event-catalog", |bytes| Catalog::decode(bytes).map(|value| value.encode())),
     ("time-ranges", |bytes| TimeRanges::decode(bytes).map(|value| value.encode())),
     ("key-table", |bytes| KeyTable::decode(bytes).map(|value| value.encode())),
+    ("sealed", |bytes| Sealed::decode(bytes).map(|sealed| sealed.encode())),
     ("aborted", |bytes| Aborted::decode(bytes).map(|aborted| aborted.encode())),
     ("seen-id", |bytes| SeenId::decode(bytes).map(SeenId::encode)),
     ("pointer-row", |bytes| PointerRow::decode(bytes).map(|value| value.encode())),

@@ -27,9 +27,9 @@ use tonic::{Request, Response, Status};
 use super::login::context_of;
 use super::status::answer;
 use crate::status::IntoGrpc as _;
-use node_service::RequestContext;
 use node_service::access::{Operation, Resource};
 use node_service::error::ApiError;
+use node_service::{RequestContext, integrity};
 
 /// quipu.v1.Admin.
 pub(super) struct AdminService;
@@ -108,6 +108,38 @@ impl Admin for AdminService {
     ) -> Result<Response<v1::DescribeLatencyResponse>, Status> {
         let ctx = authorize_describe(&request)?;
         answer(ctx.unless_stopped(async { Ok(ctx.cluster_node()?.cluster_latency().await) }).await)
+    }
+
+    async fn erase(
+        &self,
+        request: Request<v1::EraseRequest>,
+    ) -> Result<Response<v1::Erasure>, Status> {
+        answer(integrity::erase(&context_of(&request), request.get_ref()).await)
+    }
+
+    async fn describe_integrity(
+        &self,
+        request: Request<v1::DescribeIntegrityRequest>,
+    ) -> Result<Response<v1::DescribeIntegrityResponse>, Status> {
+        let ctx = context_of(&request);
+        answer(ctx.unless_stopped(integrity::describe(&ctx).boxed()).await)
+    }
+
+    async fn verify(
+        &self,
+        request: Request<v1::VerifyRequest>,
+    ) -> Result<Response<v1::DescribeIntegrityResponse>, Status> {
+        let ctx = context_of(&request);
+        let begun = ctx.unless_stopped(integrity::verify(&ctx, &request.get_ref().topic));
+        run_cluster_action(&request, begun.boxed()).await
+    }
+
+    async fn prove(
+        &self,
+        request: Request<v1::ProveRequest>,
+    ) -> Result<Response<v1::ProveResponse>, Status> {
+        let ctx = context_of(&request);
+        answer(ctx.unless_stopped(integrity::prove(&ctx, request.get_ref()).boxed()).await)
     }
 
     async fn describe_features(

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures::FutureExt as _;
-use node_core::cluster_report::{ClusterReport, name_of};
+use node_core::cluster_report::{ClusterReport, group_name};
 use node_core::ids::{GroupId, NodeUuid};
 use node_core::metadata::{Change, MetadataState, PlaceGroup, rebalance};
 use quipu_proto::v1;
@@ -46,7 +46,7 @@ fn change_message(metadata: &MetadataState, change: &Change) -> v1::PlannedChang
     let labels = |nodes: &[NodeUuid]| nodes.iter().map(|node| label(metadata, *node)).collect();
     v1::PlannedChange {
         group: change.placement.group.0,
-        what: name(metadata, change.placement.group),
+        what: group_name(metadata, change.placement.group),
         from_nodes: labels(&change.placement.expected),
         to_nodes: labels(&change.placement.nodes),
         bytes: change.bytes,
@@ -75,7 +75,7 @@ fn leader_moves(
         (wanted != leads && may && cluster_report.nodes.contains_key(&wanted)).then(|| {
             v1::LeaderMove {
                 group: id.0,
-                what: name(metadata, *id),
+                what: group_name(metadata, *id),
                 from_node: label(metadata, leads),
                 to_node: label(metadata, wanted),
             }
@@ -98,7 +98,7 @@ pub(super) async fn place(
         nodes: nodes(&metadata, &request.nodes)?,
         removal_of: None,
     };
-    replicas::place(&cluster_node, placement, &name(&metadata, group), deadline).await?;
+    replicas::place(&cluster_node, placement, &group_name(&metadata, group), deadline).await?;
     Ok(v1::PlaceReplicasResponse {})
 }
 
@@ -120,9 +120,4 @@ pub(super) async fn list_moves(ctx: &RequestContext) -> Result<v1::ListMovesResp
         v1::PartitionMove { topic, partition, nodes, adding, removing }
     });
     Ok(v1::ListMovesResponse { moves: moves.collect() })
-}
-
-fn name(metadata: &MetadataState, id: GroupId) -> String {
-    let group = metadata.groups().get(&id);
-    group.map_or_else(|| format!("group {id}"), |group| name_of(metadata, id, group))
 }

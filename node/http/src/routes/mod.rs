@@ -9,6 +9,7 @@ mod atomic;
 mod cluster;
 mod consume;
 mod groups;
+mod integrity;
 mod keys;
 mod read;
 mod search;
@@ -45,5 +46,9 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(cluster::list_nodes))
         .routes(routes!(cluster::traffic))
         .routes(routes!(cluster::latency))
+        .routes(routes!(integrity::erase))
+        .routes(routes!(integrity::verify))
+        .routes(routes!(integrity::integrity))
+        .routes(routes!(integrity::prove))
         .routes(routes!(access::describe_access))
 }

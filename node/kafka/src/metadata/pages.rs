@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
     DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
-use node_core::access::AUDIT_ID;
+use node_core::access::SYSTEM_TOPIC_IDS;
 
 use super::{by_name, newest, partition, visible};
 use crate::authorized;
@@ -73,7 +73,7 @@ pub(crate) async fn describe(
         let described = Topic::default()
             .with_name(Some(name.clone()))
             .with_topic_id(topic.id.0)
-            .with_is_internal(topic.id == AUDIT_ID)
+            .with_is_internal(SYSTEM_TOPIC_IDS.contains(&topic.id))
             .with_topic_authorized_operations(authorized::operations(
                 ctx,
                 true,

@@ -7,13 +7,14 @@
 //! to be committed.
 
 use std::io;
+use std::ops::Range;
 
 use futures::future::BoxFuture;
 use node_core::ids::GroupId;
 use node_core::partition::PartitionState;
 
 use super::writes::{Queued, written};
-use super::{GroupLog, UnrepairedError, invalid_data, newest_term};
+use super::{GroupLog, LogCommandBytes, UnrepairedError, invalid_data, newest_term};
 use crate::types::Entry;
 use crate::wire;
 use node_runtime::env::{WorkClass, run_in_place};
@@ -59,6 +60,28 @@ pub(crate) fn purged_end(engine: &dyn Engine, group: GroupId) -> u64 {
 }
 
 impl GroupLog {
+    /// The entries that are applied and on the disk.
+    pub fn settled(&self) -> Range<u64> {
+        let tail = self.lock();
+        tail.purged.map_or(0, |purged| purged.index() + 1)..tail.applied_end.min(tail.flushed_end)
+    }
+
+    /// Reads the first of some [settled](Self::settled) entries from the disk, even if they are in
+    /// memory, and repairs them.
+    pub async fn scrub(
+        &self,
+        indexes: Range<u64>,
+        bytes_max: usize,
+    ) -> io::Result<Vec<LogCommandBytes>> {
+        let entries = self.read_stored(WorkClass::Upkeep, indexes, bytes_max).await?;
+        Ok(entries.into_iter().map(LogCommandBytes::from).collect())
+    }
+
+    /// Repairs an entry that is wrong although its checksum is right.
+    pub async fn fetch_again(&self, index: u64) -> io::Result<LogCommandBytes> {
+        self.repair(index).await.map(LogCommandBytes::from)
+    }
+
     pub(super) async fn read_or_repair(&self, index: u64) -> io::Result<Entry> {
         let get = || self.engine.get(Space::Log, &keys::log_entry(self.group, index));
         match run_in_place(WorkClass::Consensus, get).await {
@@ -96,6 +119,7 @@ impl GroupLog {
                         let group = self.group;
                         tracing::warn!(%group, index, "damaged entry repaired from another one");
                         self.metrics.repair.repaired.inc();
+                        self.repair.repaired(group, index);
                     }
                 }
             }

@@ -61,7 +61,7 @@ impl GroupLog {
 
     /// Queues an unsynced write without waiting. It survives a crash only if all earlier writes of
     /// the group do.
-    pub(super) fn write_later(&self, batch: WriteBatch) {
+    pub fn write_later(&self, batch: WriteBatch) {
         self.submit(WriteRequest { batch, sync: false, done: Box::new(drop) });
     }
 

@@ -3,6 +3,7 @@
 
 mod access;
 mod admin;
+mod integrity;
 mod transactions;
 
 use std::collections::BTreeMap;

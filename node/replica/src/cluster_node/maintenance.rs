@@ -41,6 +41,7 @@ impl ClusterNode {
                 if let Some(partition) = replica.partition() {
                     self.refresh_config(partition);
                     partition.trim_index_cache();
+                    partition.resume_purge().await;
                     partition.retain().await;
                 }
             }

@@ -12,6 +12,7 @@
 //! - `cluster_report`: collects every node's report.
 //! - `reconcile`: makes local replicas and Raft memberships match the metadata.
 //! - `maintenance`: retention, the disk reserve, and log writer metrics.
+//! - `upkeep`: runs the cleaner, erasures, sweeps and scrubs.
 
 mod cluster_report;
 mod coordinators;
@@ -29,6 +30,7 @@ mod repairer;
 mod replica;
 mod topic_settings;
 mod transactions;
+mod upkeep;
 
 use std::sync::Arc;
 
@@ -50,6 +52,7 @@ pub use metadata::node_spec;
 pub use positions::{MeasuredPosition, PositionQuery, decode_position_queries, encode_positions};
 pub use registry::Registry;
 pub use replica::{OpenError, Replica};
+pub use upkeep::IntegritySurvey;
 
 use self::replica::Opener;
 use crate::linearize::Linearizer;
@@ -107,6 +110,7 @@ pub struct ClusterNode {
     sessions: GroupSessions,
     transaction_queues: transactions::Queues,
     recent_syncs: Mutex<cluster_report::RecentSyncs>,
+    upkeep: upkeep::Upkeep,
 }
 
 /// Why a partition can't be reached on this node.
@@ -151,6 +155,7 @@ impl ClusterNode {
         };
         let unsupported_level = tables.unsupported_level.subscribe();
         let shared = SharedLimits::new(RunQueue::new(node_ctx.clock.simulated_poll()));
+        let upkeep = upkeep::Upkeep::default();
         let registry = Self::build_registry(
             &node_ctx,
             cluster_id,
@@ -158,6 +163,7 @@ impl ClusterNode {
             publish,
             tables,
             &shared,
+            &upkeep,
         );
         let access = node_ctx.config.schema_registry.clone();
         let cluster_node = Arc::new(Self {
@@ -179,6 +185,7 @@ impl ClusterNode {
             sessions: GroupSessions::new(),
             transaction_queues: transactions::Queues::default(),
             recent_syncs: Mutex::default(),
+            upkeep,
         });
         cluster_node.open_stored_replicas().await?;
         cluster_node.spawn_tasks();
@@ -192,6 +199,7 @@ impl ClusterNode {
         publish_metadata: watch::Sender<Arc<MetadataState>>,
         tables: TableRules,
         shared: &Arc<SharedLimits>,
+        upkeep: &upkeep::Upkeep,
     ) -> Registry {
         let permits = usize::try_from(node_ctx.config.append_in_flight_bytes_max);
         let permits = permits.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
@@ -200,6 +208,8 @@ impl ClusterNode {
             linearizer: linearizer.clone(),
             metrics: node_ctx.metrics.clone(),
             admission: shared.admission.clone(),
+            findings: upkeep.findings.clone(),
+            seal_now: upkeep.seal_now.clone(),
             append_bytes: Arc::new(Semaphore::new(permits)),
             entry_cache: EntryCache::new(node_ctx.config.key_read_cache_bytes),
         });
@@ -208,7 +218,7 @@ impl ClusterNode {
             engine: node_ctx.engine.clone(),
             writer: node_ctx.writer.clone(),
             peers: node_ctx.peers.clone(),
-            repair: repairer::repairer(cluster_id, node_ctx.peers.clone()),
+            repair: repairer::repairer(cluster_id, node_ctx.peers.clone(), upkeep.findings.clone()),
             metrics: node_ctx.metrics.clone(),
             timing: RaftTiming::from(&*node_ctx.config),
             entries_kept: node_ctx.config.table_logs.kept,
@@ -252,6 +262,7 @@ impl ClusterNode {
         self.spawn(self.clone().run_maintenance());
         self.spawn(self.clone().run_admission());
         self.spawn(self.clone().run_retention());
+        self.spawn(self.clone().run_upkeep());
         self.spawn(self.clone().run_drain());
         self.spawn(self.clone().maintain_groups());
         self.spawn(self.clone().maintain_transactions());

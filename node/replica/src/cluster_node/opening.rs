@@ -106,6 +106,23 @@ impl ClusterNode {
         }
     }
 
+    /// Replaces an open replica that a scrub has found damaged. It is only reopened if its group
+    /// has no majority without it.
+    pub(super) async fn replace_damaged(self: &Arc<Self>, replica: &Replica, failure: OpenError) {
+        let status = replica.raft().status();
+        let voters = status.voters.iter().filter_map(|voter| status.members.get(voter).copied());
+        let mut others = voters.filter(|node| *node != self.me());
+        let Some(other) = others.find(|node| self.liveness.is_alive(*node)) else { return };
+        // This fails at once unless the replica leads.
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        drop(self.move_leader(replica.raft().group(), other, deadline).await);
+        let failed =
+            FailedAttempts { attempts: limits::OPEN_ATTEMPTS_MIN, failure, since: Instant::now() };
+        if !replica.raft().log().is_closed() {
+            drop(self.open_later(replica.local_replica().clone(), Some(failed)).await);
+        }
+    }
+
     async fn keep_opening(
         &self,
         to_open: OpenTask,

@@ -15,6 +15,7 @@ use node_core::ids::{ClusterId, GroupId};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
+use crate::findings::Findings;
 use node_raft::peer::{PURGED, PeerError, PeerLink, Peers};
 use node_raft::{EntrySource, entry_for_repair};
 use node_runtime::limits;
@@ -23,6 +24,7 @@ use node_storage::entry::StoredEntry;
 struct Repairer {
     cluster_id: ClusterId,
     peers: Arc<Peers>,
+    findings: Arc<Findings>,
 }
 
 /// A peer's final response.
@@ -31,8 +33,12 @@ enum RepairResponse {
     Purged,
 }
 
-pub(super) fn repairer(cluster_id: ClusterId, peers: Arc<Peers>) -> Arc<dyn EntrySource> {
-    Arc::new(Repairer { cluster_id, peers })
+pub(super) fn repairer(
+    cluster_id: ClusterId,
+    peers: Arc<Peers>,
+    findings: Arc<Findings>,
+) -> Arc<dyn EntrySource> {
+    Arc::new(Repairer { cluster_id, peers, findings })
 }
 
 impl EntrySource for Repairer {
@@ -49,6 +55,10 @@ impl EntrySource for Repairer {
         let peers = self.peers.clone();
         let fetch_from = move |link| fetch_from(link, request.clone());
         Box::pin(fetch_from_any(move || peers.all(), fetch_from, limits::REPAIR_WITHIN))
+    }
+
+    fn repaired(&self, group: GroupId, index: u64) {
+        self.findings.add(group, format!("entry {index}"), true);
     }
 }
 

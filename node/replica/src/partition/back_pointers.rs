@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
+use node_core::blocks::{BlockIndex, RecordFacts};
 use node_core::partition::{IndexRecord, KeyHash, PointerRow, SKIP_POINT_VERSIONS};
 
 use super::Partition;
@@ -23,10 +24,14 @@ pub struct RecordRef {
 
 pub(super) struct BackPointers<'a> {
     partition: &'a Partition,
+    /// Of a view whose blocks the store has.
+    sealed_end: u64,
     /// Set if calls must not block: the number of rows that they may still take from the cache.
     cached_rows_left: Option<usize>,
     /// The last row used and its offsets, cached because records of a key often share an entry.
     row: Option<(Range<u64>, Row)>,
+    /// The last block index that was read.
+    block: Option<Arc<BlockIndex>>,
     /// The last index records that were read, if their entries are small.
     index_records: VecDeque<Arc<IndexRecord>>,
 }
@@ -35,17 +40,28 @@ pub(super) struct BackPointers<'a> {
 enum Row {
     Index(Arc<IndexRecord>),
     Backfilled(PointerRow),
+    Block(Arc<BlockIndex>),
 }
 
 impl<'a> BackPointers<'a> {
     /// Every call may block on the disk.
-    pub(super) fn of(partition: &'a Partition) -> Self {
-        Self { partition, cached_rows_left: None, row: None, index_records: VecDeque::new() }
+    pub(super) fn of(partition: &'a Partition, sealed_end: u64) -> Self {
+        Self {
+            partition,
+            sealed_end,
+            cached_rows_left: None,
+            row: None,
+            block: None,
+            index_records: VecDeque::new(),
+        }
     }
 
     /// Calls fail if they would block or take long.
-    pub(super) fn cached(partition: &'a Partition) -> Self {
-        Self { cached_rows_left: Some(limits::KEY_RECORDS_AT_ONCE), ..Self::of(partition) }
+    pub(super) fn cached(partition: &'a Partition, sealed_end: u64) -> Self {
+        Self {
+            cached_rows_left: Some(limits::KEY_RECORDS_AT_ONCE),
+            ..Self::of(partition, sealed_end)
+        }
     }
 
     /// Where the same thread may look for the entries of the visited records.
@@ -61,7 +77,45 @@ impl<'a> BackPointers<'a> {
         Ok(match self.row_at(offset)? {
             Row::Index(record) => record.previous_of_key(offset),
             Row::Backfilled(row) => row.previous_of_key(offset),
+            Row::Block(index) => facts(index, offset)?.previous,
         })
+    }
+
+    /// The offset of the same key's skip point before the one at `offset`.
+    pub(super) fn previous_skip_point(
+        &mut self,
+        offset: u64,
+    ) -> Result<Option<u64>, BatchReadError> {
+        Ok(match self.row_at(offset)? {
+            Row::Index(record) => record.previous_skip_point(offset),
+            Row::Backfilled(row) => row.previous_skip_point(offset),
+            Row::Block(index) => facts(index, offset)?.previous_skip_point,
+        })
+    }
+
+    /// The first offset from `offset` on that may have a record, as far as one block tells.
+    pub(super) fn skip_removed(&mut self, offset: u64) -> Result<u64, BatchReadError> {
+        let Some(index) = self.block_at(offset)? else { return Ok(offset) };
+        Ok(index.records_from(offset).first().map_or(index.offsets.end, |record| record.offset))
+    }
+
+    /// Whether the record at `offset` is neither below `start` nor removed by the cleaner.
+    pub(super) fn is_kept(&mut self, offset: u64, start: u64) -> Result<bool, BatchReadError> {
+        Ok(offset >= start && self.skip_removed(offset)? == offset)
+    }
+
+    /// `None` if the offset is not sealed.
+    fn block_at(&mut self, offset: u64) -> Result<Option<Arc<BlockIndex>>, BatchReadError> {
+        if offset >= self.sealed_end {
+            return Ok(None);
+        }
+        if self.cached_rows_left.is_some() {
+            return Err(not_cached(offset));
+        }
+        if self.block.as_ref().is_none_or(|index| !index.offsets.contains(&offset)) {
+            self.block = Some(Arc::new(self.partition.shared.blocks.index_at(offset)?));
+        }
+        Ok(self.block.clone())
     }
 
     fn row_at(&mut self, offset: u64) -> Result<&Row, BatchReadError> {
@@ -73,6 +127,17 @@ impl<'a> BackPointers<'a> {
     fn read_row(&mut self, offset: u64) -> Result<(Range<u64>, Row), BatchReadError> {
         let missing = || BatchReadError::Record { offset, reason: "the index does not have it" };
         let Partition { context, shared, .. } = self.partition;
+        let backfilled = || {
+            let row = shared.keys.pointers_at(offset).map_err(IndexError::from)?;
+            row.map(|row| (row.offsets(), Row::Backfilled(row))).ok_or_else(missing)
+        };
+        match self.block_at(offset)? {
+            Some(index) if index.has_pointers => {
+                return Ok((index.offsets.clone(), Row::Block(index)));
+            }
+            Some(_) => return backfilled(),
+            None => {}
+        }
         if let Some(left) = &mut self.cached_rows_left {
             *left = left.checked_sub(1).ok_or_else(|| not_cached(offset))?;
         }
@@ -92,8 +157,7 @@ impl<'a> BackPointers<'a> {
         if !may_block {
             return Err(not_cached(offset));
         }
-        let row = shared.keys.pointers_at(offset).map_err(IndexError::from)?;
-        row.map(|row| (row.offsets(), Row::Backfilled(row))).ok_or_else(missing)
+        backfilled()
     }
 
     /// The key's previous record; `None` for its first.
@@ -114,10 +178,7 @@ impl<'a> BackPointers<'a> {
         &mut self,
         record_ref: RecordRef,
     ) -> Result<Option<RecordRef>, BatchReadError> {
-        let offset = match self.row_at(record_ref.offset)? {
-            Row::Index(record) => record.previous_skip_point(record_ref.offset),
-            Row::Backfilled(row) => row.previous_skip_point(record_ref.offset),
-        };
+        let offset = self.previous_skip_point(record_ref.offset)?;
         let version = record_ref.version - SKIP_POINT_VERSIONS.min(record_ref.version);
         Ok(offset.map(|offset| RecordRef { version, offset }))
     }
@@ -152,28 +213,34 @@ impl<'a> BackPointers<'a> {
         Ok(Some((newest, skip_point)))
     }
 
-    /// Walks back from `newest` to the oldest record that satisfies `is_wanted`: by skip points
-    /// first, then record by record.
+    /// Walks back from `newest` to the oldest record that is [kept](Self::is_kept) and not before
+    /// `least`: by skip points first, then record by record.
     pub(super) fn lowest(
         &mut self,
         newest: RecordRef,
         mut skip_point: Option<RecordRef>,
-        is_wanted: impl Fn(RecordRef) -> bool,
+        least: RecordRef,
     ) -> Result<RecordRef, BatchReadError> {
         let mut lowest = newest;
         while let Some(record_ref) = skip_point
-            && is_wanted(record_ref)
+            && record_ref.version >= least.version
+            && self.is_kept(record_ref.offset, least.offset)?
         {
             lowest = record_ref;
             skip_point = self.skip_point_before(record_ref)?;
         }
         while let Some(record_ref) = self.before(lowest)?
-            && is_wanted(record_ref)
+            && record_ref.version >= least.version
+            && self.is_kept(record_ref.offset, least.offset)?
         {
             lowest = record_ref;
         }
         Ok(lowest)
     }
+}
+
+fn facts(index: &BlockIndex, offset: u64) -> Result<&RecordFacts, BatchReadError> {
+    index.record(offset).ok_or(BatchReadError::Record { offset, reason: "it was just removed" })
 }
 
 fn not_cached(offset: u64) -> BatchReadError {

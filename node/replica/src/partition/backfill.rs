@@ -106,9 +106,9 @@ impl Partition {
 impl Visitor for IndexKeys {
     fn visit(&mut self, header: &BatchHeader, records: Result<Records, BatchError>) -> bool {
         let offsets = self.end()..=header.last_offset();
-        let mut views = records.iter().flat_map(|records| records.views().flatten());
+        let mut views = records.iter().flat_map(|records| records.views().flatten()).peekable();
         // The records of a malformed batch, which older releases accepted, count as keyless.
-        let key_at = |offset| views.find(|view| view.offset == offset)?.key.map(KeyHash::of);
+        let key_at = |offset| scan::advance_to(&mut views, offset)?.key.map(KeyHash::of);
         let room = limits::BACKFILL_RECORDS_MAX - self.keys.len();
         self.keys.extend(offsets.take(room).map(key_at));
         self.keys.len() < limits::BACKFILL_RECORDS_MAX

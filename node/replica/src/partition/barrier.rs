@@ -84,6 +84,13 @@ impl Partition {
         level: Level,
         deadline: Instant,
     ) -> Result<Option<Duration>, ReadError> {
+        if self.shared.view.borrow().awaits_entries {
+            let mut views = self.shared.view.subscribe();
+            let caught_up = async { views.wait_for(|view| !view.awaits_entries).await.is_ok() };
+            if Box::pin(tokio::time::timeout_at(deadline, caught_up)).await != Ok(true) {
+                return Err(ReadError::NoLeader { leader: None });
+            }
+        }
         match level {
             Level::Committed => Ok(self.lag()),
             Level::Linearizable => self.linearize(deadline).await.map(|()| Some(Duration::ZERO)),

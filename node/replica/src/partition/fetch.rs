@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use node_core::blocks::Stamp;
 use node_core::cause::Cause;
 use node_core::partition::Aborted;
 use node_core::zoo::{self, Bug};
@@ -143,7 +144,7 @@ impl Partition {
             let plan = self.reader.for_load(memory).plan(query.offset..end, bytes_max).await;
             let plan = plan.map_err(failure)?;
             // A response that is limited by `bytes_max` will not grow by waiting.
-            let cut = plan.next_offset < end;
+            let cut = plan.next_offset < end || plan.is_sealed;
             if !cut && end < view.high_watermark && std::mem::take(&mut awaits_markers) {
                 let until = Instant::now() + limits::MARKER_WAIT;
                 drop(self.wait_until_stable(view.high_watermark, until).await);
@@ -166,13 +167,16 @@ impl Partition {
                 if !record_set.is_empty() {
                     self.ensure_open()?;
                 }
+                let sealed_end =
+                    if run.next_offset > end.max(query.offset) { run.next_offset } else { 0 };
                 return Ok(Fetched {
                     record_set,
                     aborted,
-                    stable_offset: view.stable_offset,
+                    // A block that is newer than the view may end later.
+                    stable_offset: view.stable_offset.max(sealed_end),
                     next_offset: run.next_offset,
                     log_start: view.log_start,
-                    high_watermark: view.high_watermark,
+                    high_watermark: view.high_watermark.max(sealed_end),
                     staleness,
                     is_validated: run.is_validated,
                 });
@@ -254,12 +258,15 @@ impl Partition {
             return Some(0);
         }
         let offset = offset.clamp(view.log_start, view.high_watermark - 1);
+        if let Some(sealed) = view.sealed.filter(|_| offset < view.stored_from) {
+            return Some(sealed.purge_index);
+        }
         Some(self.shared.index.at(offset).await.ok()??.position.index)
     }
 
     /// The Raft term of the record at `offset`; `None` if the lookup fails.
     pub async fn term_at(&self, offset: u64) -> Option<u64> {
-        Some(self.shared.index.at(offset).await.ok()??.position.term)
+        Some(self.reader.stamp_at(offset).await.ok()??.term)
     }
 
     /// Reads the partition's view linearizably.
@@ -321,8 +328,7 @@ impl Partition {
             OffsetPosition::Earliest => return Ok(at(log_start)),
             OffsetPosition::Latest => return Ok(at(high_watermark)),
             OffsetPosition::EntryTime(ms) => {
-                let reached =
-                    move |record: &node_core::partition::IndexRecord| record.time.ms() >= ms;
+                let reached = move |stamp: Stamp| stamp.time_ms >= ms;
                 let found = self.reader.first_entry_where(log_start, high_watermark, reached);
                 return found.await.map(at);
             }
@@ -338,15 +344,17 @@ impl Partition {
             self.barrier(Level::Linearizable, deadline).await?;
         }
         let view = self.view();
-        let later = move |record: &node_core::partition::IndexRecord| record.position.term > term;
+        let later = move |stamp: Stamp| stamp.term > term;
         let found = self.reader.first_entry_where(view.log_start, view.high_watermark, later);
         let offset = found.await?;
         let last = if offset > view.log_start {
-            self.shared.index.at(offset - 1).await.map_err(BatchReadError::from)?
+            // Removed records count as being of the requested term.
+            let last = self.reader.stamp_at(offset - 1).await?;
+            Some(last.map_or(term, |last| last.term.min(term)))
         } else {
             None
         };
         self.ensure_open()?;
-        Ok(TermEnd { term: last.map(|last| last.position.term), offset })
+        Ok(TermEnd { term: last, offset })
     }
 }

@@ -149,6 +149,10 @@ impl OffsetIndex {
             }
             for (key, value) in rows {
                 let record = self.decode(&key, value)?;
+                if run.last().is_some_and(|last| last.next_offset() != record.base_offset) {
+                    // The log start has passed the run since its first record was read.
+                    return Ok(run);
+                }
                 bytes += payload_bytes(&record);
                 run.push(Arc::new(record));
                 if bytes >= payload_bytes_max {

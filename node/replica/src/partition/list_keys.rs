@@ -3,7 +3,7 @@
 //! The table of keys has only hashes. The back pointers show which records are the first of their
 //! key, so only the batches with such a record are read.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use node_core::partition::KeyHash;
@@ -50,7 +50,8 @@ pub struct KeyList {
 struct KeyCopier {
     /// Offsets that are not copied yet, ascending.
     wanted: VecDeque<u64>,
-    keys: Vec<Bytes>,
+    /// Each with the offset of its record.
+    keys: Vec<(Bytes, u64)>,
     bytes: usize,
     decoded_bytes: usize,
 }
@@ -67,8 +68,8 @@ impl Partition {
             self.wait_until_stable(self.view().high_watermark, query.deadline).await?;
         }
         loop {
-            let PartitionView { log_start, high_watermark, stable_offset, .. } =
-                self.view_for_keys(query.may_be_building, query.deadline).await?;
+            let view = self.view_for_keys(query.may_be_building, query.deadline).await?;
+            let PartitionView { log_start, high_watermark, .. } = view;
             let cursor =
                 query.cursor.unwrap_or(KeyListCursor { start: log_start, next: log_start });
             if !(log_start..=high_watermark).contains(&cursor.next) {
@@ -78,11 +79,11 @@ impl Partition {
                     high_watermark,
                 });
             }
-            let listed = self.list_keys_from(cursor, query.keys_max, stable_offset, memory).await;
+            let listed = self.list_keys_from(cursor, query.keys_max, &view, memory).await;
             self.ensure_open()?;
-            // Otherwise retention has deleted a record during the read.
+            // Otherwise a record was deleted during the read.
             if listed.is_ok()
-                || self.view().log_start == log_start
+                || !self.view().has_removed_since(&view)
                 || Instant::now() >= query.deadline
             {
                 return Ok(listed?);
@@ -95,17 +96,37 @@ impl Partition {
         &self,
         cursor: KeyListCursor,
         keys_max: usize,
-        end: u64,
+        view: &PartitionView,
         memory: &mut Reservation,
     ) -> Result<KeyList, BatchReadError> {
-        let mut pointers = BackPointers::of(self);
+        self.reader.flush_blocks().await?;
+        let end = view.stable_offset;
+        let [mut pointers, mut earlier] =
+            [(); 2].map(|()| BackPointers::of(self, view.sealed_end()));
+        let erased = view.sealed.as_ref().map(|sealed| sealed.erased.clone()).unwrap_or_default();
+        // Records that are the first of their key only if the one at this offset is erased.
+        let mut doubtful = BTreeMap::new();
         let mut copier = KeyCopier::default();
         let mut next = cursor.next;
-        let scan_end = end.min(next.saturating_add(limits::KEY_LIST_SCANNED_MAX));
         let find_first_records = || -> Result<(), BatchReadError> {
-            while next < scan_end && copier.wanted.len() < keys_max {
-                if pointers.previous(next)?.is_none_or(|previous| previous < cursor.start) {
-                    copier.wanted.push_back(next);
+            for _ in 0..limits::KEY_LIST_SCANNED_MAX {
+                if next >= end || copier.wanted.len() == keys_max {
+                    break;
+                }
+                let kept = pointers.skip_removed(next)?;
+                if std::mem::replace(&mut next, kept) != kept {
+                    continue;
+                }
+                match pointers.previous(next)?.filter(|previous| *previous >= cursor.start) {
+                    Some(previous)
+                        if previous < view.log_start || earlier.is_kept(previous, 0)? =>
+                    {
+                        if erased.ends().any(|end| (previous + 1..=next).contains(&end)) {
+                            doubtful.insert(next, previous);
+                            copier.wanted.push_back(next);
+                        }
+                    }
+                    _ => copier.wanted.push_back(next),
                 }
                 next += 1;
             }
@@ -123,7 +144,10 @@ impl Partition {
             copier = scan::visit(batches, copier).await;
             memory.resize(copier.bytes.max(1));
         }
-        let with_version = |key: Bytes| -> Result<_, BatchReadError> {
+        copier.keys.retain(|(key, offset)| {
+            doubtful.get(offset).is_none_or(|previous| *previous < erased.end_of(Some(key)))
+        });
+        let with_version = |(key, _): (Bytes, u64)| -> Result<_, BatchReadError> {
             let newest = pointers.newest(KeyHash::of(&key), end)?;
             Ok((key, newest.map_or(0, |(newest, _)| newest.version)))
         };
@@ -144,13 +168,13 @@ impl KeyCopier {
 impl Visitor for KeyCopier {
     fn visit(&mut self, header: &BatchHeader, records: Result<Records, BatchError>) -> bool {
         // The records of a malformed batch were indexed as keyless.
-        let mut views = records.iter().flat_map(|records| records.views().flatten());
+        let mut views = records.iter().flat_map(|records| records.views().flatten()).peekable();
         while !self.is_full()
             && let Some(offset) = self.wanted.pop_front_if(|offset| *offset <= header.last_offset())
         {
-            let key = views.find(|view| view.offset == offset).and_then(|view| view.key);
+            let key = scan::advance_to(&mut views, offset).and_then(|view| view.key);
             self.bytes += key.map_or(0, <[u8]>::len);
-            self.keys.extend(key.map(Bytes::copy_from_slice));
+            self.keys.extend(key.map(|key| (Bytes::copy_from_slice(key), offset)));
         }
         self.decoded_bytes += records.as_ref().map_or(0, Records::plain_bytes);
         !self.is_full()

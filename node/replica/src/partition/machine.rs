@@ -5,6 +5,7 @@
 //! that `take_rows` returns.
 
 mod in_memory;
+mod view;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,19 +13,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use node_core::ids::{GroupId, ProducerId};
-use node_core::partition::retention::CheckpointClock;
 use node_core::partition::{
-    Applied as Effects, ChainHash, CheckpointLimits, CheckpointSummary, Intent, IntentChange,
-    LogCommand, LogStartMoved, Membership, OpenTransactions, PartitionState,
-    checkpoint_without_keys,
+    Applied as Effects, CheckpointLimits, Intent, IntentChange, LogCommand, LogStartMoved,
+    Membership, OpenTransactions, PartitionState, Sealed, checkpoint_without_keys,
 };
 use node_core::position::RaftPosition;
-use node_core::time::EntryTime;
 use node_core::zoo::{self, Bug};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+pub use self::view::PartitionView;
+use self::view::view_of;
 use super::aborted::AbortedIndex;
+use super::blocks::{BlockPages, BlockStore};
 use super::events::EventIndex;
 use super::index::OffsetIndex;
 use super::key_store::{KeyStore, RowWriter};
@@ -34,33 +35,6 @@ use node_runtime::limits;
 use node_storage::keys::KeyKind;
 use node_storage::{Engine, KeyRange, Space, WriteBatch, keys, row};
 
-/// The applied state of a partition replica, as published to readers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PartitionView {
-    /// First offset that may be read.
-    pub log_start: u64,
-    /// First offset that is stored.
-    pub stored_from: u64,
-    /// End (exclusive) of what this replica may serve.
-    pub high_watermark: u64,
-    /// No record below this offset is in an open transaction.
-    pub stable_offset: u64,
-    pub(crate) aborted_end: u64,
-    pub chain_hash: ChainHash,
-    pub bytes_kept: u64,
-    pub producers: usize,
-    /// The keys of all records below this offset are indexed.
-    pub keys_end: u64,
-    /// The sizes of the tables in memory, which are limited; 0 once they are on disk.
-    pub keys: usize,
-    pub(crate) event_ids: usize,
-    pub(crate) time_last: EntryTime,
-    /// The checkpoint list. Retention uses it with the following two fields.
-    pub(crate) checkpoints: Arc<Vec<CheckpointSummary>>,
-    pub(crate) bytes_total: u64,
-    pub(crate) checkpoint_clock: CheckpointClock,
-}
-
 /// What the machine shares with readers.
 pub struct PartitionShared {
     pub index: Arc<OffsetIndex>,
@@ -69,6 +43,7 @@ pub struct PartitionShared {
     /// Empty where the topic does not index its events.
     pub events: EventIndex,
     pub(super) aborted: AbortedIndex,
+    pub(super) blocks: BlockStore,
     /// A copy of the state's, which changes together with `view`.
     pub(super) open: Mutex<OpenTransactions>,
     pub view: watch::Sender<PartitionView>,
@@ -99,6 +74,7 @@ struct Changed {
     batch: WriteBatch,
     producers: BTreeSet<ProducerId>,
     checkpoint_list: bool,
+    sealed: bool,
     any: bool,
     start_moved: bool,
 }
@@ -120,7 +96,7 @@ impl PartitionMachine {
         engine: Arc<dyn Engine>,
         limits: CheckpointLimits,
     ) -> io::Result<(Self, Arc<PartitionShared>)> {
-        let state = match row::get(&*engine, &keys::head(group)).map_err(io::Error::other)? {
+        let mut state = match row::get(&*engine, &keys::head(group)).map_err(io::Error::other)? {
             None => PartitionState::new(limits),
             Some(head) => {
                 // The list is written with the first head. Without it, this replica would place its
@@ -144,7 +120,10 @@ impl PartitionMachine {
                 state
             }
         };
+        let (blocks, sealed) = BlockStore::open(group, engine.clone()).map_err(io::Error::other)?;
+        state.restore_sealed(sealed);
         let shared = Arc::new(PartitionShared {
+            blocks,
             index: Arc::new(OffsetIndex::new(group, engine.clone())),
             keys: KeyStore::open(group, engine.clone()).map_err(io::Error::other)?,
             events: EventIndex::new(group, engine.clone()),
@@ -179,6 +158,7 @@ impl PartitionMachine {
         let group = self.group;
         let changed = &mut self.changed;
         changed.any = true;
+        changed.sealed |= self.state.sealed().is_some_and(|sealed| sealed.index == index);
         changed.checkpoint_list |= applied.checkpoint_list_changed();
         if let Some(record) = applied.index {
             row::put(&mut changed.batch, keys::index(group, record.base_offset), &record.encode());
@@ -235,8 +215,8 @@ impl PartitionMachine {
             changed.batch.delete(Space::State, keys::checkpoint(group, index));
         }
         if let Some(LogStartMoved { from, to, .. }) = applied.log_start_moved {
-            let last = to - u64::from(!zoo::is(Bug::IndexCutTooFar));
-            changed.batch.delete_range(Space::State, keys::indexes_through(group, last));
+            let end = to + u64::from(zoo::is(Bug::IndexCutTooFar));
+            changed.batch.delete_range(Space::State, keys::numbered(KeyKind::Index, group, 0..end));
             if self.state.disk_tables().is_some() {
                 let pointers = keys::numbered(KeyKind::BackPointers, group, 0..to);
                 changed.batch.delete_range(Space::State, pointers);
@@ -305,6 +285,15 @@ impl StateMachine for PartitionMachine {
                 self.record_effects(at.index, effects);
                 Ok(Applied::Nothing)
             }
+            LogCommand::Clean(clean) => {
+                let end = self.state.sealed().map_or(0, |sealed| sealed.offsets.end);
+                let (effects, took_effect) = self.state.apply_clean(at, &clean);
+                if took_effect {
+                    self.shared.blocks.apply(at.index, &clean.step, end, &mut self.changed.batch);
+                }
+                self.record_effects(at.index, effects);
+                Ok(Applied::Cleaned(took_effect))
+            }
             LogCommand::Trim(trim) => {
                 let effects = self.state.apply_trim(at, &trim);
                 self.record_effects(at.index, effects);
@@ -319,6 +308,7 @@ impl StateMachine for PartitionMachine {
 
     fn must_write_rows(&self) -> bool {
         self.shared.keys.queued_count() >= limits::KEY_ROWS_QUEUED_MAX
+            || (self.changed.sealed && self.changed.batch.bytes() >= limits::APPLY_BYTES_MAX)
     }
 
     fn take_rows(&mut self) -> Option<AppliedRows> {
@@ -331,6 +321,9 @@ impl StateMachine for PartitionMachine {
             if let Some(producer) = self.state.encode_producer(id) {
                 row::put(&mut rows, keys::producer(self.group, id), &producer);
             }
+        }
+        if let Some(sealed) = self.state.sealed().filter(|_| changed.sealed) {
+            self.shared.blocks.put_state(sealed, &mut rows);
         }
         if changed.checkpoint_list {
             row::put(
@@ -353,6 +346,7 @@ impl StateMachine for PartitionMachine {
             shared.index.stored(end);
             shared.aborted.stored(end);
             shared.keys.stored(index);
+            shared.blocks.stored(index);
         };
         Some(AppliedRows { rows, stored: Box::new(stored) })
     }
@@ -395,6 +389,7 @@ impl StateMachine for PartitionMachine {
             }
             None => self.with_tables(state, state_bytes, &mut rows)?,
         };
+        let data = self.state.sealed().map(|sealed| sealed.snapshot(&data)).unwrap_or(data);
         let snapshot = StateSnapshot { at: Some(checkpoint.position), membership, data };
         Ok(Some((snapshot, rows)))
     }
@@ -404,8 +399,10 @@ impl StateMachine for PartitionMachine {
         Ok(None)
     }
 
-    fn install(&mut self, state_bytes: Bytes) -> io::Result<WriteBatch> {
-        let state = PartitionState::from_checkpoint(state_bytes.clone()).map_err(invalid_data)?;
+    fn install(&mut self, snapshot: Bytes) -> io::Result<WriteBatch> {
+        let (state_bytes, sealed) = Sealed::split(snapshot).map_err(invalid_data)?;
+        let mut state =
+            PartitionState::from_checkpoint(state_bytes.clone()).map_err(invalid_data)?;
         let checkpoint = state
             .start_checkpoint()
             .ok_or_else(|| invalid_data("a snapshot without its checkpoint"))?;
@@ -443,6 +440,8 @@ impl StateMachine for PartitionMachine {
         }
         row::put(&mut batch, keys::checkpoint_list(group), &state.encode_checkpoint_list());
         row::put(&mut batch, keys::head(group), &state.encode_head());
+        sealed.iter().try_for_each(|sealed| self.shared.blocks.install(sealed, &mut batch))?;
+        state.restore_sealed(sealed);
         self.state = state;
         self.changed = Changed::default();
         self.unpublished = Some(Unpublished { start_moved: false, is_installed: true });
@@ -452,7 +451,7 @@ impl StateMachine for PartitionMachine {
     }
 
     fn pages(&self) -> Option<Arc<dyn SnapshotPages>> {
-        Some(Arc::new(self.key_pages()))
+        Some(Arc::new(BlockPages { shared: self.shared.clone(), keys: self.key_pages() }))
     }
 }
 
@@ -462,26 +461,6 @@ fn all_intents(group: GroupId) -> KeyRange {
 
 fn put_intent(batch: &mut WriteBatch, group: GroupId, intent: &Intent) {
     row::put(batch, keys::intent(group, intent.number), &intent.encode());
-}
-
-fn view_of(state: &PartitionState) -> PartitionView {
-    PartitionView {
-        log_start: state.log_start(),
-        stored_from: state.retained().stored_from,
-        high_watermark: state.next_offset(),
-        stable_offset: state.stable_offset().max(state.log_start()),
-        aborted_end: state.aborted_end(),
-        chain_hash: state.chain_hash(),
-        bytes_kept: state.bytes_kept(),
-        producers: state.producer_count(),
-        keys: state.keys().len(),
-        keys_end: state.keys_end(),
-        event_ids: state.event_id_count(),
-        time_last: state.time_last(),
-        checkpoints: state.checkpoints_shared(),
-        bytes_total: state.bytes_total(),
-        checkpoint_clock: state.checkpoint_clock(),
-    }
 }
 
 #[cfg(test)]

@@ -16,12 +16,16 @@
 //! - `transactions`: markers, and waiting for them; `aborted`: hides aborted records.
 //! - `producers`: lists the producer state, for tools.
 //! - `retention`: deletes records by age and size; `trim`: deletes them on request.
+//! - `blocks`: sealed records; `cleaner`: seals, compacts and erases; `proofs`: of sealed records.
+//! - `scrub`: checks blocks and chain hashes.
 
 mod aborted;
 mod append;
 mod back_pointers;
 mod backfill;
 mod barrier;
+mod blocks;
+mod cleaner;
 pub mod decode;
 mod entry_builder;
 mod entry_cache;
@@ -36,10 +40,12 @@ mod memory;
 mod misplaced;
 mod pages;
 mod producers;
+mod proofs;
 mod read;
 mod read_key;
 mod retention;
 mod scan;
+mod scrub;
 mod select;
 #[cfg(test)]
 mod tests;
@@ -54,11 +60,12 @@ use node_core::ids::{GroupId, ReplicaId, TopicName};
 use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
 use parking_lot::Mutex;
-use tokio::sync::{RwLock, Semaphore, watch};
+use tokio::sync::{Notify, RwLock, Semaphore, watch};
 
 pub use append::{AppendError, Appended, Appender, NewAppend, Ticket};
 pub use back_pointers::RecordRef;
 pub use barrier::{Level, ReadError};
+pub use cleaner::{CleanError, CleanPolicy, PassKind};
 pub(crate) use entry_cache::EntryCache;
 pub use event_rules::EventRules;
 pub use events::{FindQuery, Found};
@@ -66,11 +73,14 @@ pub use fetch::{FetchQuery, Fetched, Isolation, OffsetPosition, OffsetQuery, Off
 pub use list_keys::{KeyList, KeyListCursor, KeyListQuery};
 pub use machine::{PartitionMachine, PartitionShared, PartitionView};
 pub use memory::{ReadMemory, Reservation};
+pub use proofs::{ProofQuery, ProveError};
 pub use read::{BatchReadError, BatchReader};
 pub use read_key::{Backward, KeyQuery, KeyRead};
+pub(crate) use scrub::ChainCheck;
 pub use select::{LeftOut, Picked, Selected};
 pub use trim::TrimError;
 
+use crate::findings::Findings;
 use crate::linearize::Linearizer;
 use crate::liveness::GroupActivity;
 use node_raft::RaftGroup;
@@ -87,6 +97,9 @@ pub struct PartitionContext {
     pub(crate) append_bytes: Arc<Semaphore>,
     pub(crate) entry_cache: EntryCache,
     pub(crate) admission: Arc<Admission>,
+    pub(crate) findings: Arc<Findings>,
+    /// Signalled when a proof waits for records to be sealed.
+    pub(crate) seal_now: Arc<Notify>,
 }
 
 /// One partition's replica.
@@ -108,6 +121,7 @@ pub struct Partition {
     ages: retention::Ages,
     known_times: Mutex<time_search::KnownTimes>,
     misplaced: misplaced::MisplacedKeys,
+    cleaner: cleaner::Cleaner,
 }
 
 /// The arguments of [`Partition::new`].
@@ -126,6 +140,8 @@ impl Partition {
         let reader = BatchReader {
             log: raft.log().clone(),
             index: shared.index.clone(),
+            shared: shared.clone(),
+            context: context.clone(),
             disk: WorkClass::Client,
             flow: context.admission.flow(Work::Read, topic.as_str()),
             tasks: raft.tasks().clone(),
@@ -148,6 +164,7 @@ impl Partition {
             event_rules: watch::Sender::default(),
             ages,
             misplaced,
+            cleaner: cleaner::Cleaner::default(),
             known_times: Mutex::default(),
         }
     }
@@ -203,9 +220,24 @@ impl Partition {
         }
     }
 
+    /// Purges the entries before the log start if they are still there, as after a restart.
+    pub(crate) async fn resume_purge(&self) {
+        if let Some(index) = self.unpurged() {
+            self.raft.snapshot().await;
+            self.raft.purge(index).await;
+        }
+    }
+
+    /// The last entry before the log start, unless it is purged.
+    fn unpurged(&self) -> Option<u64> {
+        let view = self.shared.view.borrow();
+        let start = view.checkpoints.first().filter(|it| it.next_offset == view.stored_from)?;
+        Some(start.position.index).filter(|index| !self.raft.log().is_purged(*index))
+    }
+
     /// The time of the entry that contains `offset`, if it is applied and retained.
     pub(crate) async fn entry_time_at(&self, offset: u64) -> Option<EntryTime> {
-        Some(self.shared.index.at(offset).await.ok()??.time)
+        Some(EntryTime::from_ms(self.reader.stamp_at(offset).await.ok()??.time_ms))
     }
 
     /// The chain hash of everything below `offset`, if a retained entry ends exactly there.

@@ -10,14 +10,15 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use node_core::blocks::Stamp;
 use node_core::cause::Cause;
-use node_core::partition::IndexRecord;
+use node_core::partition::{ErasedKeys, IndexRecord};
 use node_core::zoo::{self, Bug};
 
 pub(super) use self::scattered::Tier;
 use super::index::{IndexError, OffsetIndex};
 use super::memory::{NoMemoryError, Reservation};
-use super::scan;
+use super::{PartitionContext, PartitionShared, scan};
 use node_raft::{GroupLog, LogCommandBytes};
 use node_runtime::admission::Flow;
 use node_runtime::env::{WorkClass, run_in_place};
@@ -39,6 +40,10 @@ pub enum BatchReadError {
         #[source]
         reason: Cause,
     },
+    #[error("the block at offset {offset} is damaged, and no replica could give it")]
+    Block { offset: u64 },
+    #[error("the replica is closing")]
+    Closed,
     /// An index does not match the log.
     #[error("the record at offset {offset} can't be found: {reason}")]
     Record { offset: u64, reason: &'static str },
@@ -70,7 +75,11 @@ pub(crate) struct BatchRun {
 /// The batches that a read will return, computed from the index before any entry is read.
 pub(super) struct Plan {
     wanted: Wanted,
-    records: Vec<Arc<IndexRecord>>,
+    pub(super) records: Vec<Arc<IndexRecord>>,
+    /// The batches are in blocks. Their size and end are then upper bounds.
+    pub(super) is_sealed: bool,
+    /// The keys to hide, taken BEFORE the read: they are forgotten once their records are removed.
+    pub(super) erased: Option<Arc<ErasedKeys>>,
     /// The stored size of the batches.
     pub(super) bytes: usize,
     pub(super) next_offset: u64,
@@ -91,6 +100,8 @@ struct Wanted {
 pub struct BatchReader {
     pub log: Arc<GroupLog>,
     pub index: Arc<OffsetIndex>,
+    pub shared: Arc<PartitionShared>,
+    pub context: Arc<PartitionContext>,
     pub disk: WorkClass,
     /// The bulk reads of the topic.
     pub flow: Arc<Flow>,
@@ -108,8 +119,15 @@ impl Plan {
     /// `records` are consecutive, and the first one contains the wanted offset.
     fn new(wanted: Wanted, records: Vec<Arc<IndexRecord>>) -> Self {
         let Wanted { offset, end, bytes_max } = wanted;
-        let mut plan =
-            Plan { wanted, records: Vec::new(), bytes: 0, next_offset: offset, deduplicated: 0 };
+        let mut plan = Plan {
+            wanted,
+            records: Vec::new(),
+            is_sealed: false,
+            erased: None,
+            bytes: 0,
+            next_offset: offset,
+            deduplicated: 0,
+        };
         for record in records {
             let before = plan.bytes;
             for (base_offset, batch) in record.batches_with_offsets() {
@@ -136,6 +154,9 @@ impl Plan {
     }
 
     fn memory_bytes(&self) -> usize {
+        if self.is_sealed {
+            return self.bytes + limits::BLOCK_PLAIN_BYTES;
+        }
         let payloads = self.records.iter().map(|record| u64::from(record.payload_bytes));
         let payloads = usize::try_from(payloads.sum::<u64>()).unwrap_or(usize::MAX / 2);
         // The size of a re-encoded batch is unknown until it is decompressed.
@@ -162,7 +183,23 @@ impl BatchReader {
         if offset >= end {
             return Ok(Plan::new(wanted, Vec::new()));
         }
-        Ok(Plan::new(wanted, self.index.run_from(self.disk, offset, bytes_max).await?))
+        let mut records = Vec::new();
+        if offset >= self.shared.view.borrow().sealed_end() {
+            records = self.index.run_from(self.disk, offset, bytes_max).await?;
+        }
+        // AFTER the index was read, whose records are deleted some time after they are sealed.
+        let view = self.shared.view.borrow();
+        let Some(sealed) = &view.sealed else { return Ok(Plan::new(wanted, records)) };
+        if view.awaits_entries {
+            return Err(BatchReadError::Record { offset, reason: "the replica is catching up" });
+        }
+        let erased = sealed.erased.ends().any(|end| offset < end).then(|| sealed.erased.clone());
+        if offset >= sealed.offsets.end {
+            return Ok(Plan { erased, ..Plan::new(wanted, records) });
+        }
+        let bytes = usize::try_from(sealed.bytes).unwrap_or(usize::MAX).min(bytes_max).max(1);
+        let next_offset = end.min(sealed.offsets.end);
+        Ok(Plan { is_sealed: true, erased, bytes, next_offset, ..Plan::new(wanted, Vec::new()) })
     }
 
     /// Reads for a background task, without using the clients' memory budget.
@@ -214,7 +251,22 @@ impl BatchReader {
         run
     }
 
-    async fn load(&self, plan: Plan) -> Result<BatchRun, BatchReadError> {
+    pub(super) async fn load(&self, mut plan: Plan) -> Result<BatchRun, BatchReadError> {
+        let (Wanted { offset, end, bytes_max }, erased) = (plan.wanted, plan.erased.take());
+        let from_log = if plan.is_sealed { None } else { Some(self.load_entries(plan).await) };
+        let sealed_end = || self.shared.view.borrow().sealed_end();
+        // The entries may have been sealed and purged since they were planned.
+        let run = match from_log.filter(|run| run.is_ok() || offset >= sealed_end()) {
+            Some(run) => run?,
+            None => Box::pin(self.read_blocks(offset..end.min(sealed_end()), bytes_max)).await?,
+        };
+        match erased {
+            Some(erased) => Box::pin(run.without(erased)).await,
+            None => Ok(run),
+        }
+    }
+
+    async fn load_entries(&self, plan: Plan) -> Result<BatchRun, BatchReadError> {
         let stop = plan.records.last().map_or(0, |last| last.position.index + 1);
         let mut entries = Vec::with_capacity(plan.records.len());
         let next = |entries: &Vec<LogCommandBytes>| {
@@ -257,15 +309,29 @@ impl BatchReader {
     /// predicate must be monotonic: once true, true for all later entries.
     pub(crate) async fn first_entry_where(
         &self,
-        start: u64,
+        mut start: u64,
         end: u64,
-        reached: impl Fn(&IndexRecord) -> bool + Send,
+        reached: impl Fn(Stamp) -> bool + Copy + Send + 'static,
     ) -> Result<u64, BatchReadError> {
-        if self.index.is_recent(start) {
-            return first_where(&self.index, start, end, reached);
+        let sealed_end = || self.shared.view.borrow().sealed_end().min(end);
+        loop {
+            let sealed = start..sealed_end();
+            if !sealed.is_empty() {
+                start = sealed.end;
+                let found = self.with_blocks(move |store| store.first_where(sealed, reached));
+                if let Some(record) = found.await? {
+                    return Ok(record.offset);
+                }
+            }
+            let search = move || first_where(&self.index, start, end, reached);
+            let is_recent = self.index.is_recent(start);
+            let found =
+                if is_recent { search() } else { run_in_place(WorkClass::Client, search).await };
+            // Otherwise the index may have lost records during the search.
+            if sealed_end() <= start {
+                return found;
+            }
         }
-        let search = || first_where(&self.index, start, end, reached);
-        run_in_place(WorkClass::Client, search).await
     }
 }
 
@@ -273,13 +339,13 @@ fn first_where(
     index: &OffsetIndex,
     start: u64,
     end: u64,
-    reached: impl Fn(&IndexRecord) -> bool,
+    reached: impl Fn(Stamp) -> bool,
 ) -> Result<u64, BatchReadError> {
     let (mut low, mut high) = (start, end);
     while low < high {
         let middle = low + (high - low) / 2;
         let Some(record) = index.read_at(middle)? else { return Ok(low) };
-        if reached(&record) {
+        if reached(Stamp::from(&*record)) {
             high = record.base_offset.max(low);
             if record.base_offset <= low {
                 return Ok(low);

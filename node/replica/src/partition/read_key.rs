@@ -110,10 +110,10 @@ impl Partition {
             memory.resize(read.as_ref().map_or(0, |read| read.record_set.len()));
             self.ensure_open()?;
             if let Err(KeyReadError::Read(_)) = &read
-                && self.view().log_start != view.log_start
+                && self.view().has_removed_since(&view)
                 && Instant::now() < query.deadline
             {
-                // Retention deleted a record after the lookup.
+                // A record was deleted after the lookup.
                 continue;
             }
             if let Err(KeyReadError::Read(BatchReadError::Record { .. })) = &read {
@@ -127,13 +127,12 @@ impl Partition {
     /// so it runs only after a read has failed.
     async fn check_cursor(&self, view: &PartitionView, query: &KeyQuery) -> Result<(), ReadError> {
         let Some(Backward { before: Some(cursor), .. }) = query.backward else { return Ok(()) };
-        let is_reached =
-            |at: RecordRef| at.version >= cursor.version && at.offset >= view.log_start;
+        let least = RecordRef { offset: view.log_start, ..cursor };
         let check = || {
-            let mut pointers = BackPointers::of(self);
+            let mut pointers = BackPointers::of(self, view.sealed_end());
             match pointers.newest(KeyHash::of(&query.key), view.high_watermark)? {
                 Some((newest, skip_point))
-                    if pointers.lowest(newest, skip_point, is_reached)? == cursor =>
+                    if pointers.lowest(newest, skip_point, least)? == cursor =>
                 {
                     Ok(())
                 }
@@ -164,11 +163,16 @@ impl Partition {
         query: &KeyQuery,
         memory: &mut Reservation,
     ) -> Result<KeyRead, KeyReadError> {
+        let mut log_start = view.log_start;
+        if let Some(sealed) = &view.sealed {
+            self.reader.flush_blocks().await?;
+            log_start = log_start.max(sealed.erased.end_of(Some(&query.key)));
+        }
         let wanted = Wanted {
             key: KeyHash::of(&query.key),
             after_version: query.after_version,
             backward: query.backward,
-            log_start: view.log_start,
+            log_start,
             end: view.high_watermark,
         };
         let mut find_and_read = |mut pointers: BackPointers<'_>| {
@@ -178,11 +182,13 @@ impl Partition {
             Ok::<_, KeyReadError>((version, record_refs, batches))
         };
         let (version, mut record_refs, mut batches) =
-            match find_and_read(BackPointers::cached(self)) {
+            match find_and_read(BackPointers::cached(self, view.sealed_end())) {
                 Ok(found) => found,
                 Err(_) => {
-                    run_in_place(WorkClass::Client, || find_and_read(BackPointers::of(self)))
-                        .await?
+                    run_in_place(WorkClass::Client, || {
+                        find_and_read(BackPointers::of(self, view.sealed_end()))
+                    })
+                    .await?
                 }
             };
         loop {
@@ -273,20 +279,24 @@ impl Wanted {
         if let Some(backward) = self.backward {
             return Ok((newest.version, self.find_backward(pointers, newest, backward)?));
         }
-        let is_kept = |record_ref: RecordRef| record_ref.offset >= self.log_start;
-        if !is_kept(newest) {
+        let least = |version| RecordRef { version, offset: self.log_start };
+        if !pointers.is_kept(newest.offset, self.log_start)? {
             return Err(KeyReadError::Gone { version: newest.version });
         }
         let last = self.after_version.saturating_add(limits::KEY_RECORDS_MAX);
-        let is_later = |record_ref: RecordRef| record_ref.version >= last && is_kept(record_ref);
-        let mut record_refs = vec![pointers.lowest(newest, skip_point, is_later)?];
+        let mut record_refs = vec![pointers.lowest(newest, skip_point, least(last))?];
         while let Some(record_ref) = record_refs.last().copied()
             && record_ref.version > self.after_version + 1
         {
-            match pointers.before(record_ref)?.filter(|before| is_kept(*before)) {
-                Some(before) => record_refs.push(before),
-                None => {
-                    let first = pointers.lowest(newest, skip_point, is_kept)?;
+            match pointers.before(record_ref)? {
+                Some(before) if pointers.is_kept(before.offset, self.log_start)? => {
+                    record_refs.push(before)
+                }
+                _ if zoo::is(Bug::VersionRecounted) => {
+                    record_refs.iter_mut().for_each(|it| it.version -= record_ref.version - 1);
+                }
+                _ => {
+                    let first = pointers.lowest(newest, skip_point, least(0))?;
                     return Err(KeyReadError::Gone { version: first.version - 1 });
                 }
             }
@@ -304,14 +314,14 @@ impl Wanted {
         let records_max = records_max.min(limits::KEY_RECORDS_MAX.try_into().unwrap_or(usize::MAX));
         let mut next = match before {
             None => Some(newest),
-            Some(before) if before.offset < self.log_start => {
+            Some(before) if !pointers.is_kept(before.offset, self.log_start)? => {
                 return Err(KeyReadError::Gone { version: before.version });
             }
             Some(before) => pointers.before(before)?,
         };
         let mut record_refs = Vec::new();
         while let Some(record_ref) = next.filter(|next| next.version > self.after_version) {
-            let is_gone = record_ref.offset < self.log_start;
+            let is_gone = !pointers.is_kept(record_ref.offset, self.log_start)?;
             if is_gone && record_refs.is_empty() {
                 return Err(KeyReadError::Gone { version: record_ref.version });
             }

@@ -1,7 +1,7 @@
 //! Retention: the leader proposes a new log start, and every replica applies it identically.
 
 use node_core::partition::retention::{CheckpointsAhead, RetainedLog, checkpoint_to_advance_to};
-use node_core::partition::{AdvanceStart, LogCommand};
+use node_core::partition::{AdvanceStart, LogCommand, Trim};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -84,8 +84,14 @@ impl Partition {
         let allowed = indexes.take_while(|index| *index <= purge_limit).last().unwrap_or(0);
         let checkpoint_index = checkpoint_index.min(allowed);
         let time = self.stamp(now_ms).max(checkpoint_time.unwrap_or_default());
+        let target = view.checkpoints.iter().find(|it| it.position.index == checkpoint_index);
+        // With blocks, the cleaner frees what is trimmed.
+        let command = match target.filter(|_| view.sealed.is_some()) {
+            Some(target) if target.next_offset <= view.log_start => return,
+            Some(target) => LogCommand::Trim(Trim { time, before: target.next_offset }).encode(),
+            None => LogCommand::AdvanceStart(AdvanceStart { time, checkpoint_index }).encode(),
+        };
         self.activity.touch();
-        let command = LogCommand::AdvanceStart(AdvanceStart { time, checkpoint_index }).encode();
         let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         if let Err(failure) = self.raft.execute(command, deadline).await {
             tracing::debug!(group = %self.group(), %failure, "the log start was not moved");

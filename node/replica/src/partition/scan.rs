@@ -1,9 +1,12 @@
 //! Decodes the batches of a read on the threads of `decode`, many small ones at a time.
 
 use std::collections::VecDeque;
+use std::iter::Peekable;
 
 use bytes::Bytes;
-use quipu_batch::{BatchError, BatchHeader, Compression, DECOMPRESSED_BYTES_MAX, Records};
+use quipu_batch::{
+    BatchError, BatchHeader, Compression, DECOMPRESSED_BYTES_MAX, RecordView, Records,
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use node_runtime::env::{WorkClass, run_blocking};
@@ -41,6 +44,15 @@ pub(super) async fn visit<V: Visitor>(batches: VecDeque<Bytes>, visitor: V) -> V
         scan = detached(threads, move || scan.step()).await;
     }
     scan.visitor
+}
+
+/// Takes the record at `offset` and all before it. `None` if it was removed from its batch.
+pub(super) fn advance_to<'a>(
+    views: &mut Peekable<impl Iterator<Item = RecordView<'a>>>,
+    offset: u64,
+) -> Option<RecordView<'a>> {
+    std::iter::from_fn(|| views.next_if(|view| view.offset <= offset))
+        .find(|it| it.offset == offset)
 }
 
 /// Whether decoding takes less time than a switch to another thread.

@@ -208,7 +208,7 @@ impl FilterScan<'_> {
                 self.left_out.first_unreadable.get_or_insert((event.record.offset, reason));
             }
         }
-        self.next_offset += 1;
+        self.next_offset = event.record.offset + 1;
         self.steps += verdict.steps;
         Ok(self.steps < limits::SELECT_STEPS_MAX)
     }

@@ -11,7 +11,7 @@
 
 use std::ops::Range;
 
-use node_core::partition::IndexRecord;
+use node_core::blocks::Stamp;
 use node_core::time_ranges::{TimeRange, TimeRanges};
 use parking_lot::{Mutex, MutexGuard};
 use quipu_batch::{BatchError, BatchHeader, Records};
@@ -108,12 +108,19 @@ impl TimeSearch<'_> {
         if found.is_some() {
             return Ok(found);
         }
-        let last = self.reader.index.at(self.offsets.end - 1).await?;
+        let last = self.reader.stamp_at(self.offsets.end - 1).await?;
         let bound_ms = last.map_or(i64::MAX, |last| last.timestamp_max).max(unvalidated_ms);
         if let Some(found) = self.first_at(bound_ms).await? {
             return Ok(Some(found));
         }
         // The index's timestamp comes from a deleted record or a wrong header.
+        let (_, greatest_ms) = self.walk(i64::MAX, Index::Ignored).await?;
+        let found = self.first_at(greatest_ms).await?;
+        if found.is_some() || greatest_ms == i64::MIN {
+            return Ok(found);
+        }
+        // The cached timestamp is that of a record that was removed since.
+        self.known().ranges = TimeRanges::default();
         let (_, greatest_ms) = self.walk(i64::MAX, Index::Ignored).await?;
         self.first_at(greatest_ms).await
     }
@@ -134,7 +141,7 @@ impl TimeSearch<'_> {
             if index == Index::Used
                 && self.known().validated_from.is_some_and(|from| from <= offset)
             {
-                let reached = move |record: &IndexRecord| record.timestamp_max >= target_ms;
+                let reached = move |stamp: Stamp| stamp.timestamp_max >= target_ms;
                 offset = self.reader.first_entry_where(offset, end, reached).await?;
                 index = Index::Ignored;
                 continue;
@@ -220,7 +227,7 @@ impl Step {
 
 impl Visitor for Step {
     fn opens(&mut self, header: &BatchHeader) -> bool {
-        if header.is_control() {
+        if header.record_count == 0 {
             self.seen.end = header.last_offset() + 1;
             return false;
         }
@@ -244,6 +251,7 @@ impl Visitor for Step {
         }
         let claimed_ms = header.max_timestamp_ms.max(header.base_timestamp_ms);
         if unread <= header.last_offset()
+            && !header.has_gaps()
             && self.is_found(header, unread.max(self.seen.start), claimed_ms)
         {
             return false;

@@ -41,6 +41,10 @@ pub enum Work {
     Rewrite,
     /// Entries and snapshots for a replica that is new or far behind.
     Recovery,
+    /// Compacting, erasing and sealing records.
+    Clean,
+    /// Scrubbing and sweeping.
+    Scrub,
 }
 
 impl Work {
@@ -52,6 +56,8 @@ impl Work {
             Self::Index => "index",
             Self::Rewrite => "rewrite",
             Self::Recovery => "recovery",
+            Self::Clean => "clean",
+            Self::Scrub => "scrub",
         }
     }
 

@@ -33,6 +33,10 @@ pub struct Metrics {
     pub peer: PeerMetrics,
     pub repair: RepairMetrics,
     pub opening: OpeningMetrics,
+    /// Passes of the cleaner that this node has finished as a leader.
+    pub cleaner_passes: CounterMetric,
+    /// Erasures of the cluster that are not complete in time.
+    pub erasures_overdue: GaugeMetric,
     /// Commits of group offsets that were acknowledged.
     pub group_offset_commits: CounterMetric,
     /// Raft groups with a replica on this node.
@@ -138,6 +142,9 @@ pub struct RepairMetrics {
     pub corrupt: CounterMetric,
     /// Corrupt entries that were fetched again from another replica.
     pub repaired: CounterMetric,
+    pub scrubbed_bytes: CounterMetric,
+    /// Replicas whose last scrub left damage.
+    pub damaged_replicas: GaugeMetric,
 }
 
 /// Opening the local replicas.
@@ -185,6 +192,8 @@ impl Metrics {
             peer,
             repair,
             opening,
+            cleaner_passes: registrar.count("cleaner_passes", "Passes of the cleaner finished"),
+            erasures_overdue: registrar.gauge("erasures_overdue", "Erasures not complete in time"),
             group_offset_commits: registrar
                 .count("group_offset_commits", "Commits of group offsets acknowledged"),
             groups_hosted: registrar
@@ -295,6 +304,9 @@ impl RepairMetrics {
             corrupt: registrar.count("corrupt_entries", "Stored entries with a wrong checksum"),
             repaired: registrar
                 .count("repaired_entries", "Corrupt entries fetched again from a peer"),
+            scrubbed_bytes: registrar.count("scrubbed_bytes", "Bytes that scrubs have checked"),
+            damaged_replicas: registrar
+                .gauge("damaged_replicas", "Replicas that a scrub could not repair"),
         }
     }
 }

@@ -11,16 +11,16 @@ use bytes::Bytes;
 use node_core::access::{AUDIT_ID, AUDIT_TOPIC};
 use node_core::ids::TopicName;
 use parking_lot::Mutex;
-use quipu_batch::{BatchBuilder, Compression, Header, Record, names};
+use quipu_batch::{BatchBuilder, Compression, Record};
 use serde_json::json;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, timeout};
 
 use super::{Operation, Resource};
-use crate::RequestContext;
 use crate::error::ApiError;
+use crate::{RequestContext, system_topic};
 use node_runtime::config::Security;
-use node_runtime::env::{ConnectionInfo, random_uuid};
+use node_runtime::env::ConnectionInfo;
 use node_runtime::limits;
 
 /// The queue of audit events that are not stored yet.
@@ -113,24 +113,13 @@ impl RequestContext {
         tracing::info!(kind, who, from, what, outcome, "audit");
         let data =
             json!({ "who": who, "from": from, "client": client, "what": what, "outcome": outcome });
-        let timestamp_ms = i64::try_from(self.node_ctx.clock.now_ms()).unwrap_or(0);
-        let time = chrono::DateTime::from_timestamp_millis(timestamp_ms).unwrap_or_default();
-        let headers = vec![
-            Header::new("ce_specversion", "1.0"),
-            Header::new(names::ID, random_uuid().to_string()),
-            Header::new(names::SOURCE, format!("/nodes/{}", self.node_ctx.label)),
-            Header::new(names::TYPE, format!("quipu.audit.{kind}")),
-            Header::new(names::SUBJECT, who.clone()),
-            Header::new("ce_time", format!("{time:?}")),
-            Header::new("content-type", "application/json"),
-        ];
-        let (key, value) = (Some(who.into()), Some(data.to_string().into()));
+        let event = system_topic::event(self, format!("quipu.audit.{kind}"), who, &data);
         let mut queue = self.access_state.audit.queue.lock();
         let (sender, stored) = oneshot::channel();
         if queue.events.len() >= limits::AUDIT_WAITING_MAX {
             queue.dropped += 1;
         } else if self.security_mode() > Security::Off {
-            queue.events.push_back((Record { timestamp_ms, key, value, headers }, sender));
+            queue.events.push_back((event, sender));
             self.access_state.audit.has_events.notify_one();
         }
         stored

@@ -4,19 +4,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use futures::future::join_all;
-use node_core::access::AUDIT_ID;
-use node_core::metadata::{CreateTopic, MetadataCommand};
-use node_core::time::EntryTime;
-use node_core::topic_config::{TopicConfig, parse_changes};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Meter, audit};
-use crate::append::{self, Append};
-use crate::error::ApiError;
-use crate::names::TopicPartition;
+use super::Meter;
+use crate::integrity::repairs;
+use crate::system_topic::SystemTopic;
 use crate::{RequestContext, route};
 use node_raft::peer::PeerLink;
 use node_replica::cluster_node::ClusterNode;
@@ -28,8 +22,10 @@ pub async fn run(ctx: Arc<RequestContext>) {
     let cluster_node =
         ctx.bootstrap.watch().wait_for(Option::is_some).await.map(|current| current.clone());
     let Ok(Some(cluster_node)) = cluster_node else { return };
+    let storing_repairs = Box::pin(repairs::store(&ctx, &cluster_node));
     if ctx.security_mode() == Security::Off {
-        return share_usage(&ctx, &cluster_node).await;
+        futures::join!(share_usage(&ctx, &cluster_node), storing_repairs);
+        return;
     }
     let confirming = async {
         loop {
@@ -41,6 +37,7 @@ pub async fn run(ctx: Arc<RequestContext>) {
     };
     futures::join!(
         confirming,
+        storing_repairs,
         share_usage(&ctx, &cluster_node),
         Box::pin(store_audit(&ctx, &cluster_node))
     );
@@ -76,27 +73,6 @@ pub fn add_remote_usage(ctx: &RequestContext, usages: &[pb::Usage]) {
             ctx.access_state.buckets.add_remote_usage(&(holder, meter, usage.rate), usage.amount);
         }
     }
-}
-
-/// Appends a batch of audit events. This node must lead the audit topic's partition.
-pub fn append_audit(
-    cluster_node: Arc<ClusterNode>,
-    batch: Bytes,
-) -> BoxFuture<'static, Result<(), ApiError>> {
-    Box::pin(async move {
-        let append = Append {
-            partition: TopicPartition { topic: audit::topic_name(), number: 0 },
-            batch,
-            expect_end_offset: None,
-            expect_versions: Vec::new(),
-            within: limits::ACCESS_CALL_WITHIN,
-        };
-        append::validate_and_enqueue(cluster_node, append, Instant::now())
-            .await?
-            .answer()
-            .await
-            .map(drop)
-    })
 }
 
 /// Returns the links to the other live nodes.
@@ -141,44 +117,10 @@ async fn store_audit(ctx: &RequestContext, cluster_node: &Arc<ClusterNode>) {
     loop {
         match audit.oldest() {
             None => audit.has_events.notified().await,
-            Some((batch, count)) => match send_audit(ctx, cluster_node, batch).await {
+            Some((batch, count)) => match SystemTopic::Audit.send(ctx, cluster_node, batch).await {
                 Some(()) => audit.stored(count),
                 None => sleep(limits::ACCESS_CONFIRMED_EVERY).await,
             },
         }
     }
-}
-
-/// Sends a batch to the audit topic's leader, creating the topic if needed. Returns `None` if the
-/// batch must be sent again. The leader's configuration determines the topic's retention.
-async fn send_audit(
-    ctx: &RequestContext,
-    cluster_node: &Arc<ClusterNode>,
-    batch: Bytes,
-) -> Option<()> {
-    let name = audit::topic_name();
-    let metadata = cluster_node.metadata();
-    let deadline = Instant::now() + limits::CALL_WITHIN;
-    let days = format!("{}d", ctx.node_ctx.config.security.audit_days);
-    let retention = ("retention.ms", days.as_str());
-    let config =
-        TopicConfig::from_pairs([retention, ("ids", "unique"), ("ids.window.ms", "1h")]).ok()?;
-    let Some(topic) = metadata.topics().get(&name) else {
-        let id = AUDIT_ID;
-        let time = EntryTime::from_ms(cluster_node.clock().now_ms());
-        let create = CreateTopic { name, id, partitions: 1, replication_factor: 0, config, time };
-        drop(cluster_node.propose(MetadataCommand::CreateTopic(create), deadline).await);
-        return None;
-    };
-    let group = topic.partitions.first().filter(|_| topic.id == AUDIT_ID)?;
-    let (leader, _) = cluster_node.live_leader_of(*group)?;
-    if leader.node != cluster_node.me() {
-        let request = pb::StoreAuditRequest { cluster_id: cluster_id(cluster_node), batch };
-        return cluster_node.peer(leader.node)?.store_audit(request).await.ok();
-    }
-    if topic.config.retention != config.retention {
-        let changes = parse_changes([retention]).ok()?;
-        drop(cluster_node.propose(MetadataCommand::AlterTopic { name, changes }, deadline).await);
-    }
-    append_audit(cluster_node.clone(), batch).await.ok()
 }

@@ -1,6 +1,7 @@
 //! Converts the errors of the node's components to [`ApiError`]s that tell the client what to do.
 
 use node_core::features::FeatureLevel;
+use node_core::limits::ERASURES_OPEN_MAX;
 use node_core::limits::{ACCESS_ROWS_MAX, PRODUCERS_MAX};
 use node_core::metadata::MetadataOutcome;
 use quipu_proto::v1::ErrorCode;
@@ -153,6 +154,7 @@ impl ApiError {
                     format!("{what}: an index can't be read on this replica; ask another replica");
                 Self::new(ErrorCode::CorruptEntry, message)
             }
+            ReadError::Fault(BatchReadError::Closed) => Self::stopping(),
             ReadError::Fault(fault) => {
                 tracing::warn!(what, %fault, "a stored entry is not served");
                 let message = format!(
@@ -215,6 +217,10 @@ impl ApiError {
             MetadataOutcome::AccessFull => Self::invalid(format!(
                 "the table of users, tokens, rules and quotas is full: a cluster has at most \
                  {ACCESS_ROWS_MAX} together; remove those that are not used any more"
+            )),
+            MetadataOutcome::ErasuresFull => Self::invalid(format!(
+                "the table of erasures is full: a cluster has at most {ERASURES_OPEN_MAX} open \
+                 ones; see `quipu erasures`, and lower erase.within.ms"
             )),
             MetadataOutcome::NotBootstrapped => Self::not_leader("the metadata", None),
             MetadataOutcome::LevelTooLow { needed } => Self::level_too_low(needed),

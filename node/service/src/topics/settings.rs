@@ -134,16 +134,19 @@ pub(super) fn check_level(metadata: &MetadataState, config: &TopicConfig) -> Api
     if config.has_event_formats() && metadata.level() < FeatureLevel::EVENT_FORMATS {
         return Err(ApiError::level_too_low(FeatureLevel::EVENT_FORMATS));
     }
+    if config.has_proofs() && metadata.level() < FeatureLevel::BLOCKS {
+        return Err(ApiError::level_too_low(FeatureLevel::BLOCKS));
+    }
     if config.latency_p99_ms().is_some() && metadata.level() < FeatureLevel::SETTINGS {
         return Err(ApiError::level_too_low(FeatureLevel::SETTINGS));
     }
     Ok(())
 }
 
-/// Whether the edit is lost below level 5, which stores only settings that have an effect.
+/// Whether the edit is lost below level 5, which stores only our own settings.
 pub(super) fn is_dropped(edit: &Edit) -> bool {
     let is_kept_only =
-        |definition: &Definition| definition.effect.is_none() && definition.default != edit.value;
+        |definition: &Definition| definition.setting.is_none() && definition.default != edit.value;
     // Not a loss: every append is on a majority at every level, and this value was always accepted.
     let is_majority = edit.name == "min.insync.replicas" && edit.value == "2";
     edit.kind != EditKind::Delete
@@ -214,7 +217,8 @@ fn plan_topic(
     let topic = topic.ok_or_else(|| ApiError::unknown_topic(name.as_str()))?;
     let config = topic.config.edited(edits, metadata.settings());
     let name = name.clone();
-    let config = config.map_err(|error| invalid_config(&error))?;
+    let mut config = config.map_err(|error| invalid_config(&error))?;
+    config.confirm_cleanup(Some(edits), metadata.level());
     check_level(metadata, &config)?;
     if metadata.level() >= FeatureLevel::SETTINGS {
         let is_changed = config != topic.config;

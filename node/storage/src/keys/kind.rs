@@ -56,10 +56,18 @@ pub enum KeyKind {
     Intent = 25,
     /// Per log group and offset of its marker: an aborted transaction.
     Aborted = 26,
+    /// Per log group: which offsets are in blocks, and in which of its two tables.
+    Sealed = 27,
+    /// Per log group, table and last offset (the two fill the number): the index of a block.
+    BlockIndex = 28,
+    /// Per log group: how many blocks of a snapshot have arrived.
+    BlockCursor = 29,
     /// Once per node: its uuid, its label, its cluster.
     NodeIdentity = 128,
     /// Once per node: the format of this store.
     StoreFormat = 129,
+    /// Once per node: when it has last scrubbed and swept its files.
+    Upkeep = 131,
 }
 
 /// The fields that follow the kind byte in a key.
@@ -74,7 +82,7 @@ pub(super) enum Shape {
 
 impl KeyKind {
     /// All kinds, in the order of their keys.
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 32] = [
         Self::Vote,
         Self::LastPurged,
         Self::Head,
@@ -101,8 +109,12 @@ impl KeyKind {
         Self::PageCursor,
         Self::Intent,
         Self::Aborted,
+        Self::Sealed,
+        Self::BlockIndex,
+        Self::BlockCursor,
         Self::NodeIdentity,
         Self::StoreFormat,
+        Self::Upkeep,
     ];
 
     pub(super) const fn number(self) -> u8 {
@@ -133,8 +145,12 @@ impl KeyKind {
             Self::PageCursor => 24,
             Self::Intent => 25,
             Self::Aborted => 26,
+            Self::Sealed => 27,
+            Self::BlockIndex => 28,
+            Self::BlockCursor => 29,
             Self::NodeIdentity => 128,
             Self::StoreFormat => 129,
+            Self::Upkeep => 131,
         }
     }
 
@@ -155,6 +171,8 @@ impl KeyKind {
             | Self::NewestTerm
             | Self::EventCatalog
             | Self::TimeRanges
+            | Self::Sealed
+            | Self::BlockCursor
             | Self::KeyGeneration => Shape::Group,
             Self::Producer
             | Self::Checkpoint
@@ -165,10 +183,11 @@ impl KeyKind {
             | Self::BackPointers
             | Self::Intent
             | Self::Aborted
+            | Self::BlockIndex
             | Self::PageCursor => Shape::GroupAndNumber,
             Self::InstalledKey | Self::EventId => Shape::GroupNumberAndHash,
             Self::RecordKey | Self::EventPage => Shape::GroupAndHash,
-            Self::NodeIdentity | Self::StoreFormat => Shape::Node,
+            Self::NodeIdentity | Self::StoreFormat | Self::Upkeep => Shape::Node,
         }
     }
 }

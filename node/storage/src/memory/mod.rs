@@ -358,6 +358,10 @@ impl Rows for MemoryEngine {
     /// Does nothing: this engine loses unsynced writes in the same way with and without a log.
     fn disable_wal(&self) {}
 
+    fn drop_deleted(&self) -> Result<(), StorageError> {
+        self.flush()
+    }
+
     fn flush(&self) -> Result<(), StorageError> {
         self.write(WriteBatch::new(), Durability::Synced)
     }

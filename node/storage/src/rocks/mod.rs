@@ -302,6 +302,10 @@ impl Rows for RocksEngine {
     fn flush(&self) -> Result<(), StorageError> {
         self.store.flush()
     }
+
+    fn drop_deleted(&self) -> Result<(), StorageError> {
+        self.reclaimer.drop_deleted()
+    }
 }
 
 impl Store {

@@ -19,6 +19,7 @@
 //! Correctness does not depend on this module. Tombstones left by an earlier process are found
 //! again when the store is opened.
 
+mod complete;
 #[cfg(test)]
 mod tests;
 

@@ -125,7 +125,10 @@ fn run(store: &Store, stop: &Stop) {
 
 /// Truncates and removes all archived files. `pause` returns whether to continue. A failure on one
 /// file does not stop the others; the last error is returned.
-fn clean_archive(directory: &Path, mut pause: impl FnMut(Duration) -> bool) -> io::Result<()> {
+pub(super) fn clean_archive(
+    directory: &Path,
+    mut pause: impl FnMut(Duration) -> bool,
+) -> io::Result<()> {
     let archive = directory.join(ARCHIVE);
     let logs = logs_in(&archive)?;
     if logs.is_empty() {

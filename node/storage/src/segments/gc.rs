@@ -129,6 +129,27 @@ impl GarbageCollector {
         self.copy(store, segment, bytes_max).map(|bytes| Step::Copied { bytes, is_behind })
     }
 
+    /// Whether `segment` was closed at the last step, and is not freed yet.
+    pub(super) fn holds(&self, segment: Segment) -> bool {
+        self.closed.contains_key(&segment)
+    }
+
+    /// Does one step towards freeing a closed segment, however much of it is live.
+    pub(super) fn evacuate(&mut self, store: &Store, segment: Segment) -> Result<(), StorageError> {
+        let left = store.rows.space_left()?.unwrap_or(u64::MAX);
+        if left < FLUSH_FREE_BYTES_MIN + 2 * store.count(segment)? {
+            let what = format!("too little space is left to rewrite {segment}");
+            return Err(StorageError::Io { what, source: None });
+        }
+        if self.copy(store, segment, COPY_BYTES_MAX)? > 0 {
+            return Ok(());
+        }
+        if self.closed.get(&segment) == Some(&Some(Usage::UNKNOWN)) {
+            return Err(crate::row::damaged(format!("{segment} has a damaged entry")));
+        }
+        self.step(store).map(drop)
+    }
+
     /// Makes the next step flush all new rows, so that a quiet node soon needs no label for replay,
     /// and recount damaged segments, which may have been repaired.
     pub(super) fn review(&mut self) {
@@ -281,7 +302,7 @@ impl GarbageCollector {
     }
 }
 
-fn delete_spare(store: &Store, kept: usize) -> Result<bool, StorageError> {
+pub(super) fn delete_spare(store: &Store, kept: usize) -> Result<bool, StorageError> {
     let surplus: Vec<Segment> = {
         let mut spare = store.spare.lock();
         let count = spare.len().saturating_sub(kept).min(STEP_SEGMENTS_MAX);

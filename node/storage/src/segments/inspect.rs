@@ -146,6 +146,9 @@ fn describe(change: &Change) -> String {
 fn name(space: Space, key: &[u8]) -> String {
     let hex: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
     let known = match space {
+        Space::Log if let Some((table, last)) = keys::BlockTable::of_data(key) => {
+            Some(format!("block up to offset {last} of group {}", table.group.0))
+        }
         Space::Log => keys::parse_log_entry(key)
             .map(|(group, index)| format!("entry {index} of group {}", group.0)),
         Space::State => keys::parse_state(key).map(|key| format!("{:?} {hex}", key.kind)),

@@ -13,6 +13,7 @@
 //! - `writer`, `reading`, `recovery`: the write path, the read path, and startup.
 //! - `doublewrite`: a copy of the last block, in case a power cut tears it.
 //! - `gc`, `usage`, `gc_thread`: garbage collection, counting live bytes, and their thread.
+//! - `sweep`: removes every deleted record from the files, for erasure.
 //! - `files`: the file system interface, implemented in `directory` and in `simulated`.
 
 mod directory;
@@ -27,6 +28,7 @@ mod reading;
 mod recovery;
 mod rows;
 pub mod simulated;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod usage;
@@ -45,6 +47,7 @@ pub use self::gc::GcOutcome;
 use self::gc::{GarbageCollector, Step};
 use self::gc_thread::GcThread;
 pub use self::options::{GcMode, SegmentOptions};
+pub use self::sweep::Sweep;
 use self::writer::Writer;
 use super::{
     Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, WriteBatch,
@@ -72,6 +75,8 @@ struct Store {
     gc_pace: Mutex<gc_thread::Pace>,
     /// Freed files that wait to be recycled as new segments.
     spare: Mutex<Vec<Segment>>,
+    /// Shared with each running sweep. While there is one, no file is recycled.
+    sweeps: Arc<()>,
     /// The number of segments freed. If it changes during a read, the read may have seen reused
     /// bytes.
     segments_freed: AtomicU64,
@@ -96,6 +101,7 @@ impl SegmentEngine {
             gc: Mutex::default(),
             gc_pace: Mutex::default(),
             spare: Mutex::default(),
+            sweeps: Arc::default(),
             segments_freed: AtomicU64::new(0),
         });
         *store.writer() = recovery::recover(&store)?;
@@ -146,6 +152,10 @@ impl Engine for SegmentEngine {
         let mut pace = self.store.gc_pace.lock();
         pace.share = share;
         std::mem::take(&mut pace.copied_for)
+    }
+
+    fn sweep(&self, sweep: &mut Sweep) -> Result<(), StorageError> {
+        sweep.step(&self.store)
     }
 
     fn cached_row(&self, key: &[u8]) -> Option<Bytes> {

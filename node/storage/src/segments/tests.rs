@@ -5,6 +5,7 @@ mod format;
 mod model;
 mod real;
 mod space;
+mod sweep;
 mod torn_blocks;
 
 use std::ops::Range;

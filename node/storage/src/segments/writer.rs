@@ -7,6 +7,7 @@
 //! Invariant: a segment is synced BEFORE the next one gets a frame.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use node_core::zoo::{self, Bug};
 
@@ -158,7 +159,7 @@ impl Writer {
         self.unless_failed(|writer| {
             writer.sync(store)?;
             writer.publish(store)?;
-            let reused = store.spare.lock().pop();
+            let reused = store.spare.lock().pop_if(|_| Arc::strong_count(&store.sweeps) == 1);
             store.files.create(segment, reused)?;
             writer.end = LogPosition { segment, position: 0, ..writer.end };
             writer.buckets.clear();

@@ -13,6 +13,7 @@ mod events;
 mod groups;
 mod growth;
 mod health;
+mod integrity;
 mod key_versions;
 mod latency;
 mod levels;

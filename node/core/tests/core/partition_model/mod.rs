@@ -197,6 +197,7 @@ fn apply(state: &mut PartitionState, at: RaftPosition, entry: &Entry) -> Option<
             LogCommand::AdvanceStart(advance) => Some(state.apply_advance_start(at, &advance)),
             LogCommand::Trim(trim) => Some(state.apply_trim(at, &trim)),
             LogCommand::IndexKeys(_) => unreachable!("the model keeps its keys in memory"),
+            LogCommand::Clean(_) => unreachable!("the model has no cleaner"),
         },
         Entry::Blank => {
             state.apply_blank(at);

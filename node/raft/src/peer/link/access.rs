@@ -17,6 +17,11 @@ impl PeerLink {
         self.within(ACCESS_CALL_WITHIN, client.store_audit(request)).await.map(drop)
     }
 
+    pub async fn store_repairs(&self, request: pb::StoreAuditRequest) -> PeerResult<()> {
+        let mut client = WardenClient::new(self.channel(Lane::Bulk)?);
+        self.within(ACCESS_CALL_WITHIN, client.store_repairs(request)).await.map(drop)
+    }
+
     pub async fn inspect_access(
         &self,
         request: pb::InspectAccessRequest,

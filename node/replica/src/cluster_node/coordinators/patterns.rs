@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use node_core::access::AUDIT_ID;
+use node_core::access::SYSTEM_TOPIC_IDS;
 use node_core::ids::TopicName;
 use node_core::limits::{SUBSCRIPTION_TOPICS_MAX, TOPIC_PATTERN_BYTES_MAX};
 use node_core::metadata::MetadataState;
@@ -54,7 +54,8 @@ impl Patterns {
                 return matched.clone();
             }
         }
-        let of_users = metadata.topics().iter().filter(|(_, topic)| topic.id != AUDIT_ID);
+        let of_users =
+            metadata.topics().iter().filter(|(_, topic)| !SYSTEM_TOPIC_IDS.contains(&topic.id));
         let matched = in_place(|| find(of_users.map(|(name, _)| name), pattern));
         if let Err(refused) = &matched {
             tracing::warn!(pattern, %refused, "members with this pattern get no other topics");

@@ -30,13 +30,14 @@ impl Chunk {
         for batch in quipu_batch::split(batches).flatten() {
             let Ok(header) = BatchHeader::parse(&batch) else { break };
             // Stop early, because compressed batches may expand far beyond the bytes read.
-            if header.last_offset() - run.start >= RUN_OFFSETS_MAX
+            if chunk.end - run.start >= RUN_OFFSETS_MAX
                 || bytes > quipu_batch::BATCH_BYTES_MAX
                 || chunk.missing_schema.is_some()
             {
                 break;
             }
-            chunk.end = header.last_offset() + 1;
+            // A compacted batch may cover more offsets than a run.
+            chunk.end = (header.last_offset() + 1).min(run.start + RUN_OFFSETS_MAX);
             match chunk.add_batch(batch, rules, &run) {
                 Ok(plain_bytes) => bytes += plain_bytes,
                 Err(error) => {
@@ -63,7 +64,7 @@ impl Chunk {
         for view in records.views() {
             let event = rules.event(0, view?);
             let offset = event.record.offset;
-            if offset < run.end {
+            if !(run.end..self.end).contains(&offset) {
                 continue;
             }
             let links = event.links();

@@ -84,7 +84,10 @@ impl Partition {
         tier: Tier<'_>,
         memory: &mut Reservation,
     ) -> Option<BatchRun> {
-        if memory.is_busy() {
+        let is_cleaned = self.shared.view.borrow().sealed.as_ref().is_some_and(|sealed| {
+            offset < sealed.offsets.end || sealed.erased.ends().any(|end| offset < end)
+        });
+        if memory.is_busy() || is_cleaned {
             return None;
         }
         let cache = &self.context.entry_cache;

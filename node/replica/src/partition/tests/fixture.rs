@@ -112,6 +112,8 @@ impl Fixture {
             linearizer: Linearizer { cluster_id, peers, liveness, metrics: metrics.clone() },
             metrics,
             append_bytes: Arc::new(Semaphore::new(64 << 20)),
+            findings: Arc::default(),
+            seal_now: Arc::default(),
             entry_cache: EntryCache::new(16 << 10),
         });
         let topic = TopicName::new("t").unwrap();

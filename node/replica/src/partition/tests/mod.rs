@@ -5,6 +5,7 @@
 
 mod appends;
 mod checkpoints;
+mod cleaning;
 mod events;
 mod fetches;
 mod filters;

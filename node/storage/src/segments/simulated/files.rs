@@ -171,6 +171,16 @@ impl MemoryFiles {
     }
 }
 
+impl MemoryFiles {
+    /// Whether any file has these bytes, or could have them after a power cut.
+    pub fn contains(&self, bytes: &[u8]) -> bool {
+        let folder = self.0.lock();
+        let files = folder.files.values().chain(folder.removed.iter().map(|(_, file)| file));
+        let mut copies = files.flat_map(|file| [&file.cached, &file.durable]);
+        copies.any(|copy| memchr::memmem::find(copy, bytes).is_some())
+    }
+}
+
 impl Files for MemoryFiles {
     fn list(&self) -> Result<Vec<Segment>, StorageError> {
         Ok(self.0.lock().files.keys().copied().collect())

@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use super::*;
 use crate::rocks::{RocksEngine, RocksOptions};
 
-fn open(path: &Path, options: SegmentOptions) -> (Arc<RocksEngine>, SegmentEngine) {
+pub(super) fn open(path: &Path, options: SegmentOptions) -> (Arc<RocksEngine>, SegmentEngine) {
     let rows = Arc::new(RocksEngine::open(path, RocksOptions::default()).unwrap());
     let files = Arc::new(Directory::of_store(path));
     (rows.clone(), SegmentEngine::open(rows, files, options).unwrap())

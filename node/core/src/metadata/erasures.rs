@@ -1,0 +1,190 @@
+//! The cluster's erasures, and how far each node is with them.
+//!
+//! A node reports twice: when its replicas have *removed* the records, and when it has *swept* its
+//! files afterwards. A replica that still has the records can pass them to any node, so each
+//! report of a removal voids the earlier sweeps.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::{MetadataOutcome, MetadataState};
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::ids::{NodeUuid, TopicId, TopicName};
+use crate::limits::{ERASURES_DONE_MAX, ERASURES_OPEN_MAX};
+use crate::partition::KeyDigest;
+
+/// By id, which counts from 1. The newest one is never forgotten.
+pub type Erasures = BTreeMap<u64, Arc<Erasure>>;
+
+/// A request to erase a key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Erase {
+    pub topic: TopicName,
+    pub topic_id: TopicId,
+    /// Partitions that are added later are not affected.
+    pub partitions: u32,
+    /// All zero once the erasure is complete.
+    pub key: KeyDigest,
+    pub requested_ms: u64,
+    /// The time that it may take; 0 to hurry.
+    pub within_ms: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Erasure {
+    pub request: Erase,
+    pub removed: BTreeSet<NodeUuid>,
+    /// The entry that last added to `removed`.
+    pub removed_index: u64,
+    pub swept: BTreeSet<NodeUuid>,
+    pub done_ms: Option<u64>,
+}
+
+/// A node's progress.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ErasureReport {
+    pub node: NodeUuid,
+    pub time_ms: u64,
+    /// For a sweep, the last entry of the metadata that the node had applied BEFORE it.
+    pub swept_after: Option<u64>,
+    pub ids: Vec<u64>,
+}
+
+impl MetadataState {
+    #[must_use]
+    pub fn erasures(&self) -> &Erasures {
+        &self.erasures
+    }
+
+    pub fn open_erasures(&self) -> impl Iterator<Item = (u64, &Erasure)> {
+        self.erasures.iter().filter(|(_, it)| it.done_ms.is_none()).map(|(id, it)| (*id, &**it))
+    }
+
+    pub(super) fn erase(&mut self, request: &Erase) -> MetadataOutcome {
+        if self.topics.get(&request.topic).is_none_or(|topic| topic.id != request.topic_id) {
+            return MetadataOutcome::UnknownTopic;
+        }
+        if let Some((id, _)) = self.open_erasures().find(|(_, it)| it.request == *request) {
+            return MetadataOutcome::ErasureBegun { id };
+        }
+        if self.open_erasures().count() >= ERASURES_OPEN_MAX {
+            return MetadataOutcome::ErasuresFull;
+        }
+        let id = self.erasures.last_key_value().map_or(1, |(id, _)| id + 1);
+        let (removed, swept) = Default::default();
+        let erasure =
+            Erasure { request: request.clone(), removed, removed_index: 0, swept, done_ms: None };
+        Arc::make_mut(&mut self.erasures).insert(id, Arc::new(erasure));
+        MetadataOutcome::ErasureBegun { id }
+    }
+
+    pub(super) fn report_erasures(
+        &mut self,
+        index: u64,
+        report: &ErasureReport,
+    ) -> MetadataOutcome {
+        let members = BTreeSet::from_iter(self.members().map(|(node, _)| node));
+        if !members.contains(&report.node) {
+            return MetadataOutcome::UnknownNode;
+        }
+        let erasures = Arc::make_mut(&mut self.erasures);
+        for id in &report.ids {
+            let open = erasures.get_mut(id).filter(|erasure| erasure.done_ms.is_none());
+            let Some(erasure) = open.map(Arc::make_mut) else { continue };
+            if erasure.removed.insert(report.node) {
+                erasure.removed_index = index;
+                erasure.swept.clear();
+            } else if report.swept_after >= Some(erasure.removed_index) {
+                erasure.swept.insert(report.node);
+            }
+            if erasure.swept.is_superset(&members) {
+                (erasure.removed, erasure.swept) = Default::default();
+                (erasure.request.key, erasure.done_ms) = (KeyDigest([0; 16]), Some(report.time_ms));
+            }
+        }
+        let mut done = erasures.iter().rev().filter(|(_, erasure)| erasure.done_ms.is_some());
+        if let Some((&forgotten, _)) = done.nth(ERASURES_DONE_MAX) {
+            erasures.retain(|id, erasure| *id > forgotten || erasure.done_ms.is_none());
+        }
+        MetadataOutcome::NodeUpdated
+    }
+
+    pub(super) fn write_erasures(&self, writer: &mut Writer) {
+        writer.count(self.erasures.len());
+        for (id, erasure) in self.erasures.iter() {
+            writer.u64(*id);
+            erasure.request.write(writer);
+            for nodes in [&erasure.removed, &erasure.swept] {
+                writer.count(nodes.len());
+                nodes.iter().for_each(|node| node.write(writer));
+            }
+            writer.u64(erasure.removed_index);
+            writer.option(erasure.done_ms, Writer::u64);
+        }
+    }
+
+    pub(super) fn read_erasures(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+        let nodes = |reader: &mut Reader| {
+            reader.list(usize::MAX, 16, NodeUuid::read).map(BTreeSet::from_iter)
+        };
+        let erasures = reader.list(ERASURES_OPEN_MAX + ERASURES_DONE_MAX, 64, |reader| {
+            let id = reader.u64()?;
+            let erasure = Erasure {
+                request: Erase::read(reader)?,
+                removed: nodes(reader)?,
+                swept: nodes(reader)?,
+                removed_index: reader.u64()?,
+                done_ms: reader.option(Reader::u64)?,
+            };
+            Ok((id, Arc::new(erasure)))
+        })?;
+        self.erasures = Arc::new(erasures.into_iter().collect());
+        Ok(())
+    }
+}
+
+impl Erase {
+    /// Whether `1 / divisor` of the time for the erasure has passed.
+    #[must_use]
+    pub fn has_used(&self, divisor: u64, now_ms: u64) -> bool {
+        now_ms.saturating_sub(self.requested_ms) >= self.within_ms / divisor
+    }
+
+    pub(super) fn write(&self, writer: &mut Writer) {
+        self.topic.write(writer);
+        self.topic_id.write(writer);
+        writer.u32(self.partitions);
+        writer.raw(&self.key.0);
+        writer.u64(self.requested_ms);
+        writer.u64(self.within_ms);
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<Erase, DecodeError> {
+        Ok(Erase {
+            topic: TopicName::read(reader)?,
+            topic_id: TopicId::read(reader)?,
+            partitions: reader.u32()?,
+            key: KeyDigest(reader.array()?),
+            requested_ms: reader.u64()?,
+            within_ms: reader.u64()?,
+        })
+    }
+}
+
+impl ErasureReport {
+    pub(super) fn write(&self, writer: &mut Writer) {
+        self.node.write(writer);
+        writer.u64(self.time_ms);
+        writer.option(self.swept_after, Writer::u64);
+        writer.list(&self.ids, ERASURES_OPEN_MAX, |writer, id| writer.u64(*id));
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<ErasureReport, DecodeError> {
+        Ok(ErasureReport {
+            node: NodeUuid::read(reader)?,
+            time_ms: reader.u64()?,
+            swept_after: reader.option(Reader::u64)?,
+            ids: reader.list(ERASURES_OPEN_MAX, 8, Reader::u64)?,
+        })
+    }
+}

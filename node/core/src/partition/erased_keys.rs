@@ -1,0 +1,77 @@
+//! The keys whose erasure a partition has begun. Reads hide their records until a pass has removed
+//! them.
+
+use std::collections::BTreeMap;
+
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::ids::TopicId;
+
+/// Names a key in an erasure, so that the request does not store the key again. A
+/// [`KeyHash`](super::KeyHash) won't do: a crafted collision would erase another key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyDigest(pub [u8; 16]);
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ErasedKeys {
+    /// The id of the last erasure that was applied.
+    pub id_last: u64,
+    topic: Option<TopicId>,
+    /// For each key: its last erasure's id, and the log's end at that time.
+    keys: BTreeMap<KeyDigest, (u64, u64)>,
+}
+
+impl KeyDigest {
+    #[must_use]
+    pub fn of(topic: TopicId, key: &[u8]) -> KeyDigest {
+        let hash = quipu_proof::sha256(&[topic.0.as_bytes(), key]);
+        KeyDigest(*hash.first_chunk().expect("a hash has 32 bytes"))
+    }
+}
+
+impl ErasedKeys {
+    /// The key's records below this offset are erased.
+    #[must_use]
+    pub fn end_of(&self, key: Option<&[u8]>) -> u64 {
+        let known = self.topic.filter(|_| !self.keys.is_empty()).zip(key);
+        let found = known.and_then(|(topic, key)| self.keys.get(&KeyDigest::of(topic, key)));
+        found.map_or(0, |(_, end)| *end)
+    }
+
+    /// [`end_of`](Self::end_of) for each key.
+    pub fn ends(&self) -> impl ExactSizeIterator<Item = u64> {
+        self.keys.values().map(|(_, end)| *end)
+    }
+
+    pub(super) fn add(&mut self, topic: TopicId, keys: &[(u64, KeyDigest)], end: u64) {
+        self.topic = Some(topic);
+        for (id, key) in keys {
+            if *id > self.id_last {
+                self.id_last = *id;
+                self.keys.insert(*key, (*id, end));
+            }
+        }
+    }
+
+    pub(super) fn forget_through(&mut self, id_last: u64) {
+        self.keys.retain(|_, (id, _)| *id > id_last);
+    }
+
+    pub(super) fn write(&self, writer: &mut Writer) {
+        writer.u64(self.id_last);
+        writer.option(self.topic, |writer, topic| topic.write(writer));
+        writer.count(self.keys.len());
+        for (key, (id, end)) in &self.keys {
+            writer.raw(&key.0);
+            writer.u64(*id);
+            writer.u64(*end);
+        }
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<ErasedKeys, DecodeError> {
+        let (id_last, topic) = (reader.u64()?, reader.option(TopicId::read)?);
+        let keys = reader.list(usize::MAX, 32, |reader| {
+            Ok((KeyDigest(reader.array()?), (reader.u64()?, reader.u64()?)))
+        })?;
+        Ok(ErasedKeys { id_last, topic, keys: keys.into_iter().collect() })
+    }
+}

@@ -1,0 +1,251 @@
+//! The state of a partition whose older records are in [blocks](crate::blocks), and the commands
+//! that change it.
+//!
+//! This state is in no checkpoint: the records below a checkpoint are sealed by entries that follow
+//! it. A snapshot has the checkpoint at which the log begins, with the NEWEST sealed state and its
+//! blocks. The replica that installs it skips the changes up to [`Sealed::index`] when it applies
+//! their entries, and serves no reads until then.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quipu_proof::Frontier;
+
+use super::{Applied, CHECKPOINT_BYTES_MAX, Clean, CleanStep, ErasedKeys, PartitionState};
+use crate::blocks::{read_frontier, write_frontier};
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::position::RaftPosition;
+use crate::zoo::{self, Bug};
+
+const VERSION: u8 = 1;
+/// Follows the versions of checkpoints.
+const SNAPSHOT_VERSION: u8 = 5;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Sealed {
+    /// The last entry that could have changed this state.
+    pub index: u64,
+    /// The last entry that changed a block; 0 before the first.
+    pub generation: u64,
+    /// The first readable offset.
+    pub log_start: u64,
+    /// Invariant: the blocks cover exactly these offsets, and the log has all later ones.
+    pub offsets: Range<u64>,
+    /// The size of all blocks.
+    pub bytes: u64,
+    /// The entries through this one may be purged.
+    pub purge_index: u64,
+    /// Some block has no back pointers.
+    pub lacks_pointers: bool,
+    /// The Merkle tree up to the last block that has a part of it.
+    pub frontier: Option<Frontier>,
+    pub last_pass: PassResult,
+    pub erased: Arc<ErasedKeys>,
+}
+
+/// What the cleaner has achieved, and what a later leader needs to plan the next pass.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct PassResult {
+    /// Below this offset, no key has two records.
+    pub compacted_end: u64,
+    /// The size of the blocks below it.
+    pub compacted_bytes: u64,
+    /// The earliest [`compacted_ms`](crate::blocks::RecordFacts::compacted_ms) in any block.
+    pub tombstone_ms: Option<u64>,
+    /// The records of the erasures up to this id are in no block, and in no entry that stays.
+    pub erased_id_last: u64,
+    /// The size of the blocks that the pass has left in the log, as parts of its commands.
+    pub copied_bytes: u64,
+    /// The pass has visited all blocks, instead of only adding some.
+    pub was_full: bool,
+    /// All blocks have back pointers.
+    pub has_pointers: bool,
+}
+
+impl PartitionState {
+    /// `None` until the first [`Clean`] command.
+    #[must_use]
+    pub fn sealed(&self) -> Option<&Arc<Sealed>> {
+        self.sealed.as_ref()
+    }
+
+    pub fn restore_sealed(&mut self, sealed: Option<Sealed>) {
+        self.sealed = sealed.map(Arc::new);
+    }
+
+    /// Applies one step of the cleaner, and returns whether it took effect. If so, the caller
+    /// stores and deletes the blocks that it names.
+    ///
+    /// # Panics
+    /// If `at` does not follow the last applied entry.
+    pub fn apply_clean(&mut self, at: RaftPosition, clean: &Clean) -> (Applied, bool) {
+        self.advance_to(at);
+        let mut applied = Applied { time: self.advance_time(clean.time), ..Applied::default() };
+        let (log_start, next_offset) = (self.log_start(), self.next_offset);
+        if self.sealed.is_none() {
+            let offsets = log_start..log_start;
+            self.restore_sealed(Some(Sealed { log_start, offsets, ..Sealed::default() }));
+            self.trimmed = 0;
+        }
+        if clean.step == CleanStep::Checkpoint {
+            (applied.checkpoint, applied.checkpoints_removed) = self.make_checkpoint(at);
+        }
+        let Some(sealed) = self.sealed_at(at) else { return (applied, false) };
+        let is_current = clean.generation == sealed.generation;
+        match &clean.step {
+            CleanStep::Checkpoint => {}
+            CleanStep::Erase { topic, keys } => {
+                Arc::make_mut(&mut sealed.erased).add(*topic, keys, next_offset);
+            }
+            CleanStep::Replace { block, replaced_bytes, frontier } => {
+                let Range { start, end } = block.index.offsets;
+                let adjoins = (sealed.offsets.start..=sealed.offsets.end).contains(&start);
+                if !is_current || !adjoins || end > next_offset {
+                    return (applied, false);
+                }
+                sealed.generation = at.index;
+                sealed.offsets.end = sealed.offsets.end.max(end);
+                sealed.bytes = sealed.bytes.saturating_sub(*replaced_bytes) + block.index.bytes();
+                sealed.lacks_pointers |= !block.index.has_pointers;
+                if frontier.as_ref().map(Frontier::size)
+                    > sealed.frontier.as_ref().map(Frontier::size)
+                {
+                    sealed.frontier.clone_from(frontier);
+                }
+            }
+            CleanStep::Drop { end, dropped_bytes } => {
+                if !is_current || !(sealed.offsets.start..=next_offset).contains(end) {
+                    return (applied, false);
+                }
+                sealed.generation = at.index;
+                sealed.offsets = *end..sealed.offsets.end.max(*end);
+                sealed.log_start = sealed.log_start.max(*end);
+                for bytes in [&mut sealed.bytes, &mut sealed.last_pass.compacted_bytes] {
+                    *bytes = bytes.saturating_sub(*dropped_bytes);
+                }
+            }
+            CleanStep::Finish { checkpoint_index, result } => {
+                sealed.lacks_pointers &= !(is_current && result.has_pointers);
+                let purged = is_current.then(|| self.purge_sealed(*checkpoint_index, &mut applied));
+                let Some(sealed) = purged.flatten() else { return (applied, false) };
+                sealed.last_pass = *result;
+                Arc::make_mut(&mut sealed.erased).forget_through(result.erased_id_last);
+            }
+        }
+        (applied, true)
+    }
+
+    /// The sealed state for the entry `at` to change; `None` if it has that change already.
+    pub(super) fn sealed_at(&mut self, at: RaftPosition) -> Option<&mut Sealed> {
+        let sealed = Arc::make_mut(self.sealed.as_mut().filter(|it| it.index < at.index)?);
+        sealed.index = at.index;
+        Some(sealed)
+    }
+
+    /// Lets the log begin at a checkpoint, unless the blocks lack something that its entries have.
+    pub(super) fn purge_sealed(
+        &mut self,
+        index: u64,
+        applied: &mut Applied,
+    ) -> Option<&mut Sealed> {
+        let sealed = self.sealed.as_ref()?;
+        if index > sealed.purge_index {
+            let checkpoint = self.checkpoint_list.find(index)?;
+            // Pointers that were added later are in no snapshot until a pass has copied them.
+            let has_keys = self.disk.is_some_and(|tables| tables.key_count > 0);
+            let is_unsealed = checkpoint.next_offset > sealed.offsets.end;
+            if (is_unsealed && !zoo::is(Bug::PurgeBeforeSealed))
+                || (has_keys && sealed.lacks_pointers)
+            {
+                return None;
+            }
+            self.move_start(checkpoint, applied);
+        }
+        let sealed = Arc::make_mut(self.sealed.as_mut()?);
+        sealed.purge_index = sealed.purge_index.max(index);
+        Some(sealed)
+    }
+}
+
+impl Sealed {
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut writer = Writer::default();
+        writer.u8(VERSION);
+        let Self { index, generation, log_start, bytes, purge_index, .. } = *self;
+        let Range { start, end } = self.offsets;
+        for number in [index, generation, log_start, start, end, bytes, purge_index] {
+            writer.u64(number);
+        }
+        writer.bool(self.lacks_pointers);
+        writer.option(self.frontier.as_ref(), write_frontier);
+        self.last_pass.write(&mut writer);
+        self.erased.write(&mut writer);
+        writer.finish()
+    }
+
+    /// Reads what [`Sealed::encode`] wrote.
+    pub fn decode(bytes: Bytes) -> Result<Sealed, DecodeError> {
+        let mut reader = Reader::new("sealed state", bytes);
+        reader.version(VERSION)?;
+        let sealed = Sealed {
+            index: reader.u64()?,
+            generation: reader.u64()?,
+            log_start: reader.u64()?,
+            offsets: reader.u64()?..reader.u64()?,
+            bytes: reader.u64()?,
+            purge_index: reader.u64()?,
+            lacks_pointers: reader.bool()?,
+            frontier: reader.option(read_frontier)?,
+            last_pass: PassResult::read(&mut reader)?,
+            erased: Arc::new(ErasedKeys::read(&mut reader)?),
+        };
+        reader.finish().map(|()| sealed)
+    }
+
+    /// The snapshot that has this state and `checkpoint`.
+    #[must_use]
+    pub fn snapshot(&self, checkpoint: &[u8]) -> Bytes {
+        let mut writer = Writer::default();
+        writer.u8(SNAPSHOT_VERSION);
+        writer.bytes(checkpoint);
+        writer.bytes(&self.encode());
+        writer.finish_with_checksum()
+    }
+
+    /// Splits any snapshot of a partition into its checkpoint and its sealed state.
+    pub fn split(snapshot: Bytes) -> Result<(Bytes, Option<Sealed>), DecodeError> {
+        if snapshot.first() != Some(&SNAPSHOT_VERSION) {
+            return Ok((snapshot, None));
+        }
+        let mut reader = Reader::with_checksum("snapshot", SNAPSHOT_VERSION, snapshot)?;
+        let checkpoint = reader.bytes(CHECKPOINT_BYTES_MAX)?;
+        let sealed = Sealed::decode(reader.bytes(CHECKPOINT_BYTES_MAX)?)?;
+        reader.finish().map(|()| (checkpoint, Some(sealed)))
+    }
+}
+
+impl PassResult {
+    pub(super) fn write(&self, writer: &mut Writer) {
+        writer.u64(self.compacted_end);
+        writer.u64(self.compacted_bytes);
+        writer.option(self.tombstone_ms, Writer::u64);
+        writer.u64(self.erased_id_last);
+        writer.u64(self.copied_bytes);
+        writer.bool(self.was_full);
+        writer.bool(self.has_pointers);
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<PassResult, DecodeError> {
+        Ok(PassResult {
+            compacted_end: reader.u64()?,
+            compacted_bytes: reader.u64()?,
+            tombstone_ms: reader.option(Reader::u64)?,
+            erased_id_last: reader.u64()?,
+            copied_bytes: reader.u64()?,
+            was_full: reader.bool()?,
+            has_pointers: reader.bool()?,
+        })
+    }
+}

@@ -1,0 +1,129 @@
+//! The background work of feature level 8, and what a node remembers of it across restarts.
+//!
+//! - `cleaning`: runs the passes of the partitions that this node leads.
+//! - `erasures`: hides keys, reports their removal, and sweeps the files.
+//! - `scrubs`: schedules scrubs; `replica_scrub`: checks one replica.
+//! - `report`: the state of all this, on this node and in the cluster.
+
+mod cleaning;
+mod erasures;
+mod replica_scrub;
+mod report;
+mod scrubs;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use node_core::codec::{DecodeError, Reader, Writer};
+use node_core::features::FeatureLevel;
+use node_core::ids::{GroupId, ReplicaId};
+use parking_lot::Mutex;
+use quipu_proto::v1;
+use tokio::sync::Notify;
+
+pub use self::report::IntegritySurvey;
+use super::ClusterNode;
+use crate::findings::Findings;
+use crate::partition::PassKind;
+use node_runtime::env::{WorkClass, run_blocking};
+use node_runtime::limits;
+use node_storage::log_writer::WriteRequest;
+use node_storage::{WriteBatch, keys, row};
+
+const VERSION: u8 = 1;
+
+#[derive(Default)]
+pub(super) struct Upkeep {
+    pub(super) findings: Arc<Findings>,
+    pub(super) seal_now: Arc<Notify>,
+    verify_now: Notify,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    stored: Stored,
+    /// By topic; the background scrub has none.
+    scrubs: BTreeMap<Option<String>, v1::Scrub>,
+    damage: BTreeMap<GroupId, (ReplicaId, String)>,
+    sweep_failure: Option<String>,
+    /// A sweep has met a damaged entry.
+    wants_scrub: bool,
+    /// A scrub has repaired entries, whose damaged copies are still in the files.
+    wants_sweep: bool,
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+struct Stored {
+    /// When the node reached this feature level. The first intervals count from there.
+    since_ms: u64,
+    /// When the last complete sweep began.
+    swept_ms: Option<u64>,
+    /// When the last complete scrub ended.
+    scrubbed_ms: Option<u64>,
+    /// The group at which an interrupted scrub goes on.
+    scrub_group: u32,
+}
+
+impl ClusterNode {
+    pub(super) async fn run_upkeep(self: Arc<Self>) {
+        drop(self.watch_metadata().wait_for(|it| it.level() >= FeatureLevel::BLOCKS).await);
+        let engine = self.node_ctx.engine.clone();
+        let row =
+            run_blocking(WorkClass::Upkeep, move || row::get(&*engine, &keys::upkeep())).await;
+        let found = match row.map(|body| body.map(|body| Stored::read(Reader::new("upkeep", body))))
+        {
+            Ok(None) => Stored { since_ms: self.clock().now_ms(), ..Stored::default() },
+            Ok(Some(Ok(found))) => found,
+            // Everything is due.
+            Ok(Some(Err(_))) | Err(_) => Stored::default(),
+        };
+        self.store_upkeep(|stored| *stored = found);
+        self.spawn(self.clone().run_cleaner(PassKind::Full));
+        self.spawn(self.clone().run_cleaner(PassKind::Seal));
+        self.spawn(self.clone().run_hiding());
+        self.spawn(self.clone().run_sweeps());
+        self.spawn(self.clone().run_scrubs());
+        self.spawn(self.clone().run_verifications());
+    }
+
+    pub fn findings(&self) -> &Findings {
+        &self.upkeep.findings
+    }
+
+    fn upkeep_pause(&self) -> Duration {
+        self.registry.scan_pause(limits::CLEANER_INTERVAL_EACH).max(limits::CLEANER_INTERVAL)
+    }
+
+    /// If a crash loses the write, work is only repeated.
+    fn store_upkeep(&self, change: impl FnOnce(&mut Stored)) {
+        let (stored, mut writer) = (&mut self.upkeep.state.lock().stored, Writer::default());
+        change(stored);
+        writer.u8(VERSION);
+        writer.u64(stored.since_ms);
+        writer.option(stored.swept_ms, Writer::u64);
+        writer.option(stored.scrubbed_ms, Writer::u64);
+        writer.u32(stored.scrub_group);
+        let mut batch = WriteBatch::new();
+        row::put(&mut batch, keys::upkeep(), &writer.finish());
+        self.writer().submit(WriteRequest { batch, sync: false, done: Box::new(drop) });
+    }
+}
+
+impl Stored {
+    fn read(mut reader: Reader) -> Result<Self, DecodeError> {
+        reader.version(VERSION)?;
+        Ok(Self {
+            since_ms: reader.u64()?,
+            swept_ms: reader.option(Reader::u64)?,
+            scrubbed_ms: reader.option(Reader::u64)?,
+            scrub_group: reader.u32()?,
+        })
+    }
+
+    /// The time since `last`. A clock that was set back does not put the next run off.
+    fn elapsed_ms(&self, last: Option<u64>, now_ms: u64) -> u64 {
+        now_ms.abs_diff(last.unwrap_or(self.since_ms))
+    }
+}

@@ -1,0 +1,160 @@
+//! Sends and receives the blocks of a snapshot, before its [keys and ids](super::super::pages).
+//!
+//! The receiver fills its unused table, and switches to it when it installs the snapshot. All
+//! blocks are of one generation: the cleaner waits for a transfer, and one that it has overtaken
+//! begins again.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use node_core::blocks::Block;
+use node_core::codec::{DecodeError, Reader, Writer};
+use node_core::partition::Sealed;
+use node_core::zoo::{self, Bug};
+
+use super::{BlockStore, put};
+use crate::partition::machine::invalid_data;
+use crate::partition::pages::KeyPages;
+use crate::partition::{Partition, PartitionShared};
+use node_raft::{Page, SnapshotPages, Staged};
+use node_runtime::env::{WorkClass, run_blocking};
+use node_runtime::limits;
+use node_storage::{Space, WriteBatch, keys, row};
+
+/// Begins a cursor and a page of blocks. Those of keys begin with 1.
+const VERSION: u8 = 2;
+
+pub(crate) struct BlockPages {
+    pub(in crate::partition) shared: Arc<PartitionShared>,
+    pub(in crate::partition) keys: KeyPages,
+}
+
+/// The next block of a transfer. A page is its cursor, followed by blocks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Cursor {
+    generation: u64,
+    offset: u64,
+    /// The size of the blocks before it.
+    bytes: u64,
+}
+
+impl SnapshotPages for BlockPages {
+    fn read(&self, snapshot: Bytes, cursor: Bytes, rows_max: usize) -> io::Result<Page> {
+        let (checkpoint, sealed) = Sealed::split(snapshot).map_err(invalid_data)?;
+        let Some(sealed) = sealed.filter(|_| cursor.first() == Some(&VERSION)) else {
+            return self.keys.read(checkpoint, cursor, rows_max);
+        };
+        let (cursor, _) = Cursor::decode(cursor).map_err(invalid_data)?;
+        let (store, mut offset, mut page) = (&self.shared.blocks, cursor.offset, cursor.writer());
+        while offset < sealed.offsets.end && page.len() < limits::SCANNED_BYTES_AT_ONCE {
+            let Ok(block) = store.block_at(offset).map_err(io::Error::other)? else {
+                *store.needs_repair.lock() = Some(offset);
+                return Err(io::Error::other("a block is damaged"));
+            };
+            block.write(&mut page);
+            offset = block.index.offsets.end;
+        }
+        // AFTER the reads: apply notes a generation before the store has it.
+        if store.applied.lock().1 != cursor.generation {
+            return Err(io::Error::other("the cleaner has changed the snapshot's blocks"));
+        }
+        let percent = u32::try_from(cursor.bytes.saturating_mul(100) / sealed.bytes.max(1));
+        Ok(Page { data: page.finish_with_checksum(), percent: percent.unwrap_or(99).min(99) })
+    }
+
+    fn stage(&self, snapshot: Bytes, mut page: Option<Bytes>) -> io::Result<Staged> {
+        let (checkpoint, sealed) = Sealed::split(snapshot).map_err(invalid_data)?;
+        let Some(sealed) = sealed else { return self.keys.stage(checkpoint, page) };
+        let (table, mut rows) = (self.shared.blocks.table().other(), WriteBatch::new());
+        let Sealed { generation, offsets, .. } = sealed;
+        let known = self.shared.blocks.cursor()?.filter(|it| it.generation == generation);
+        let mut cursor = known.unwrap_or_else(|| {
+            table.delete(0..u64::MAX, &mut rows);
+            let offset = if zoo::is(Bug::VoterWithoutBlocks) { offsets.end } else { offsets.start };
+            Cursor { generation, offset, bytes: 0 }
+        });
+        if let Some(page) = page.take_if(|page| page.first() == Some(&VERSION)) {
+            let (from, mut blocks) = Cursor::decode(page).map_err(invalid_data)?;
+            let is_next = from == cursor;
+            while is_next && blocks.remaining() > 0 {
+                let block = Block::read(&mut blocks).map_err(invalid_data)?;
+                put(table, &block, &mut rows);
+                cursor.offset = block.index.offsets.end;
+                cursor.bytes += block.index.bytes();
+            }
+        }
+        let encoded = cursor.writer().finish_with_checksum();
+        row::put(&mut rows, keys::block_cursor(table.group), &encoded);
+        if cursor.offset < offsets.end {
+            return Ok(Staged { rows, cursor: Some(encoded) });
+        }
+        let staged = self.keys.stage(checkpoint, page)?;
+        rows.append(staged.rows);
+        Ok(Staged { rows, cursor: staged.cursor })
+    }
+}
+
+impl BlockStore {
+    /// Switches to the received blocks, and deletes those that the replica had.
+    pub(in crate::partition) fn install(
+        &self,
+        sealed: &Sealed,
+        rows: &mut WriteBatch,
+    ) -> io::Result<()> {
+        let received = self.cursor()?.map(|cursor| (cursor.generation, cursor.offset));
+        if received != Some((sealed.generation, sealed.offsets.end)) {
+            return Err(invalid_data("a snapshot without all of its blocks"));
+        }
+        let table = self.table().other();
+        *self.applied.lock() = (table, sealed.generation);
+        self.stored(sealed.generation);
+        self.delete_unused(rows);
+        self.put_state(sealed, rows);
+        Ok(())
+    }
+
+    fn delete_unused(&self, rows: &mut WriteBatch) {
+        self.table().other().delete(0..u64::MAX, rows);
+        rows.delete(Space::State, keys::block_cursor(self.table().group));
+    }
+
+    fn cursor(&self) -> io::Result<Option<Cursor>> {
+        let body = row::get(&*self.engine, &keys::block_cursor(self.table().group));
+        let decoded = body.map_err(io::Error::other)?.map(Cursor::decode).transpose();
+        Ok(decoded.map_err(invalid_data)?.map(|(cursor, _)| cursor))
+    }
+}
+
+impl Partition {
+    /// Deletes the blocks of an abandoned transfer, and waits until the store has all deletions of
+    /// this replica.
+    pub(crate) async fn flush_deletions(&self) -> io::Result<()> {
+        let Some(sealed) = self.view().sealed else { return Ok(()) };
+        let _paused = self.raft.pause_receiving().await;
+        let (shared, mut rows) = (self.shared.clone(), WriteBatch::new());
+        let cursor = run_blocking(WorkClass::Upkeep, move || shared.blocks.cursor()).await?;
+        if cursor.is_some_and(|cursor| cursor.generation < sealed.generation) {
+            self.shared.blocks.delete_unused(&mut rows);
+        }
+        self.raft.log().write_unsynced(rows).await
+    }
+}
+
+impl Cursor {
+    fn writer(self) -> Writer {
+        let mut writer = Writer::default();
+        writer.u8(VERSION);
+        [self.generation, self.offset, self.bytes].into_iter().for_each(|it| writer.u64(it));
+        writer
+    }
+
+    /// Also returns what follows the cursor.
+    fn decode(bytes: Bytes) -> Result<(Cursor, Reader), DecodeError> {
+        let mut reader = Reader::with_checksum("page of blocks", VERSION, bytes)?;
+        Ok((
+            Cursor { generation: reader.u64()?, offset: reader.u64()?, bytes: reader.u64()? },
+            reader,
+        ))
+    }
+}

@@ -1,0 +1,71 @@
+//! Frees the space of a partition with blocks: drops those that are trimmed or past the retention,
+//! and purges the entries that are sealed.
+
+use node_core::partition::retention::Retention;
+use node_core::partition::{AdvanceStart, CleanStep};
+use node_core::zoo::{self, Bug};
+use tokio::time::Instant;
+
+use super::CleanError;
+use crate::partition::blocks::BlockStore;
+use crate::partition::{BatchReadError, Partition};
+use node_runtime::limits;
+
+impl Partition {
+    /// Does nothing while a pass runs.
+    pub async fn expire_blocks(&self, retention: Retention) -> Result<(), CleanError> {
+        let Ok(mut begun) = self.cleaner.begun.try_lock() else { return Ok(()) };
+        let view = self.view();
+        let Some(sealed) = view.sealed.filter(|_| !view.awaits_entries) else { return Ok(()) };
+        self.yield_to_transfer()?;
+        let (offsets, log_start) = (sealed.offsets.clone(), sealed.log_start);
+        if retention != Retention::default() || log_start > offsets.start {
+            let old_ms = retention.ms.map(|ms| self.context.clock.now_ms().saturating_sub(ms));
+            let excess = retention.bytes.map_or(0, |bytes| view.bytes_kept.saturating_sub(bytes));
+            let find = move |store: &BlockStore| -> Result<_, BatchReadError> {
+                let (mut end, mut bytes) = (offsets.start, 0);
+                for _ in 0..limits::BLOCKS_DROPPED_MAX {
+                    if end == offsets.end {
+                        return Ok((end.max(log_start), bytes));
+                    }
+                    let index = store.index_at(end)?;
+                    let is_old = index.records.last().map(|last| last.stamp.time_ms) < old_ms;
+                    if !is_old && index.offsets.end > log_start && bytes + index.bytes() > excess {
+                        break;
+                    }
+                    (end, bytes) = (index.offsets.end, bytes + index.bytes());
+                }
+                Ok((end, bytes))
+            };
+            let (end, dropped_bytes) = self.reader.with_blocks(find).await?;
+            if end > sealed.offsets.start {
+                let step = CleanStep::Drop { end, dropped_bytes };
+                let generation = self.propose_clean(sealed.generation, step).await?;
+                // That entry has no records, so a waiting pass may keep its checkpoint.
+                let waiting = begun.iter_mut().filter(|it| it.generation == sealed.generation);
+                waiting.for_each(|begun| begun.generation = generation);
+            }
+        }
+        self.purge_sealed().await
+    }
+
+    /// Purges the log up to the last checkpoint whose records are all sealed.
+    pub(super) async fn purge_sealed(&self) -> Result<(), CleanError> {
+        let view = self.view();
+        let lacks_pointers = view.sealed.as_ref().is_some_and(|sealed| sealed.lacks_pointers);
+        let end = if zoo::is(Bug::PurgeBeforeSealed) { u64::MAX } else { view.sealed_end() };
+        let sealed = view.checkpoints.iter().take_while(|it| it.next_offset <= end);
+        let indexes =
+            sealed.filter(|it| it.next_offset > view.stored_from).map(|it| it.position.index);
+        let last = indexes.take_while(|index| *index <= self.replicated_index()).last();
+        if let Some(checkpoint_index) =
+            last.filter(|_| !(lacks_pointers && self.config().keys_indexed))
+        {
+            let command =
+                AdvanceStart { time: self.stamp(self.context.clock.now_ms()), checkpoint_index };
+            self.activity.touch();
+            self.raft.execute(command.encode(), Instant::now() + limits::PROPOSAL_TIMEOUT).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,246 @@
+//! One pass of the cleaner: makes a checkpoint, maps the new keys, rewrites the blocks, seals the
+//! log up to a checkpoint, and purges it there.
+
+use std::sync::Arc;
+
+use node_core::partition::{CleanStep, PassResult, Sealed};
+use node_core::zoo::{self, Bug};
+use tokio::time::{Instant, sleep};
+
+use super::key_map::KeyMap;
+use super::rewriter::Rewriter;
+use super::{Begun, CleanError, CleanPolicy, PassKind};
+use crate::partition::back_pointers::BackPointers;
+use crate::partition::{BatchReadError, BatchReader, Partition, ReadError};
+use node_runtime::admission::Work;
+use node_runtime::env::{WorkClass, run_blocking};
+use node_runtime::limits;
+
+struct Pass {
+    partition: Arc<Partition>,
+    reader: BatchReader,
+    term: u64,
+    generation: u64,
+}
+
+pub(super) async fn run(
+    partition: &Arc<Partition>,
+    kind: PassKind,
+    policy: &CleanPolicy,
+    begun: &mut Option<Box<Begun>>,
+) -> Result<(), CleanError> {
+    let term = partition.raft.summary().term;
+    let Begun { mut checkpoint, generation, erasure_id } = begin(partition, begun).await?;
+    let view = partition.view();
+    let sealed = view.sealed.clone().unwrap_or_default();
+    let was_full = kind == PassKind::Full;
+    if sealed.generation != generation || (!was_full && policy.outdates(&sealed)) {
+        return Err(CleanError::Overtaken);
+    }
+    let unindexed = view.keys_end..checkpoint.next_offset;
+    if policy.config.keys_indexed && !unindexed.is_empty() {
+        return Err(ReadError::KeyIndexBehind { offsets: unindexed }.into());
+    }
+    let reader = BatchReader { disk: WorkClass::Upkeep, ..partition.reader.clone() };
+    let mut pass = Pass { partition: partition.clone(), reader, term, generation };
+    let mut result = PassResult { was_full, has_pointers: false, ..sealed.last_pass };
+    let mut map = KeyMap::new(result.compacted_end.max(sealed.log_start));
+    if let Some(compaction) = policy.compaction.filter(|_| was_full) {
+        let end = partition.compactable_end(&view, compaction).await?;
+        map = pass.map_keys(map, end.min(checkpoint.next_offset)).await?;
+        result.compacted_end = map.offsets.end;
+        // Records that this pass does not compact stay in the log, unless an erasure needs them.
+        let needed = map.offsets.end.max(sealed.offsets.end);
+        let enough = view.checkpoints.iter().find(|it| it.next_offset >= needed);
+        let is_erasing = erasure_id > result.erased_id_last;
+        checkpoint = *enough
+            .filter(|it| !is_erasing && it.next_offset < checkpoint.next_offset)
+            .unwrap_or(&checkpoint);
+    } else {
+        pass.check_space(view.bytes_kept - sealed.bytes)?;
+    }
+    if was_full {
+        (result.compacted_bytes, result.tombstone_ms) = (0, None);
+        (result.erased_id_last, result.has_pointers) = (erasure_id, policy.config.keys_indexed);
+    }
+    if checkpoint.position.index > generation {
+        result.copied_bytes = 0;
+    }
+    let rewriter =
+        Rewriter::new(sealed.clone(), policy, map, result, partition.context.clock.now_ms());
+    let result = pass.rewrite(Box::new(rewriter), &sealed, checkpoint.next_offset).await?;
+    let checkpoint_index = checkpoint.position.index;
+    pass.wait_for_followers(checkpoint_index).await;
+    pass.propose(CleanStep::Finish { checkpoint_index, result }).await?;
+    tracing::debug!(group = %partition.group(), ?result, "the cleaner has finished a pass");
+    Ok(())
+}
+
+/// Makes a checkpoint, or takes that of the last attempt, and waits until no transaction is open
+/// before it.
+async fn begin(partition: &Partition, kept: &mut Option<Box<Begun>>) -> Result<Begun, CleanError> {
+    partition.yield_to_transfer()?;
+    let view = partition.linearizable_view(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
+    let generation = view.sealed.as_ref().map_or(0, |sealed| sealed.generation);
+    let erased_id = view.sealed.as_ref().map_or(0, |sealed| sealed.last_pass.erased_id_last);
+    let is_valid = |it: &Begun| {
+        it.generation == generation
+            && it.erasure_id >= erased_id
+            && view.checkpoints.contains(&it.checkpoint)
+    };
+    let begun = match kept.take().map(|begun| *begun).filter(is_valid) {
+        Some(begun) => begun,
+        None => {
+            let index = partition.propose_clean(generation, CleanStep::Checkpoint).await?;
+            let made =
+                partition.view().checkpoints.iter().copied().rfind(|it| it.position.index == index);
+            Begun {
+                checkpoint: made.ok_or(CleanError::Overtaken)?,
+                generation,
+                erasure_id: view.erasure_id(),
+            }
+        }
+    };
+    let until = Instant::now() + limits::CLEANER_STABLE_WAIT;
+    let stable = partition.wait_until_stable(begun.checkpoint.next_offset, until).await;
+    stable.inspect_err(|_| *kept = Some(Box::new(begun)))?;
+    Ok(begun)
+}
+
+impl Pass {
+    async fn map_keys(&self, mut map: KeyMap, end: u64) -> Result<KeyMap, CleanError> {
+        while map.offsets.end < end && !map.is_full {
+            self.check_term()?;
+            let _permit = self.partition.admit(Work::Clean, limits::SCANNED_BYTES_AT_ONCE).await;
+            let offset = map.offsets.end;
+            let mut batches =
+                self.reader.read(offset, end, limits::SCANNED_BYTES_AT_ONCE).await?.bytes;
+            if batches.is_empty() {
+                return Err(missing(offset).into());
+            }
+            if !zoo::is(Bug::AbortedSupersedes) {
+                batches = self.partition.hide_aborted(batches).await?;
+            }
+            let add = move || match map.add(batches, end) {
+                Ok(()) => Ok(map),
+                Err(error) => Err(BatchReadError::malformed(map.offsets.end, &error)),
+            };
+            map = run_blocking(WorkClass::Upkeep, add).await?;
+        }
+        Ok(run_blocking(WorkClass::Upkeep, move || {
+            map.finish();
+            map
+        })
+        .await)
+    }
+
+    async fn rewrite(
+        &mut self,
+        mut rewriter: Box<Rewriter>,
+        sealed: &Sealed,
+        end: u64,
+    ) -> Result<PassResult, CleanError> {
+        while rewriter.offset < sealed.offsets.end {
+            let _permit = self.partition.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
+            let block = self.reader.block_at(rewriter.offset).await?;
+            if block.index.offsets.start != rewriter.offset
+                || block.index.offsets.end > sealed.offsets.end
+            {
+                return Err(CleanError::Overtaken);
+            }
+            rewriter =
+                self.step(rewriter, move |it, pointers| it.add_block(&block, pointers)).await?;
+        }
+        let mut offset = rewriter.map.skip_superseded(rewriter.offset.max(sealed.log_start));
+        while offset < end {
+            let _permit = self.partition.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
+            let mut plan = self.reader.plan(offset..end, limits::BLOCK_PLAIN_BYTES).await?;
+            // The rewriter leaves out erased keys itself.
+            plan.erased = None;
+            let entries = plan.records.clone();
+            let run = self.reader.load(plan).await?;
+            if run.next_offset <= offset {
+                return Err(missing(offset).into());
+            }
+            let batches = self.partition.hide_aborted(run.bytes).await?;
+            let add = move |rewriter: &mut Rewriter, pointers: &mut BackPointers<'_>| {
+                quipu_batch::split(batches).try_for_each(|batch| {
+                    let records = batch.and_then(quipu_batch::records);
+                    let records = records.map_err(|it| BatchReadError::malformed(offset, &it))?;
+                    let base = records.header().base_offset;
+                    let entry =
+                        entries[..entries.partition_point(|it| it.base_offset <= base)].last();
+                    rewriter.add_batch(
+                        records,
+                        entry.ok_or(missing(base))?,
+                        run.is_validated,
+                        pointers,
+                    )
+                })
+            };
+            rewriter = self.step(rewriter, add).await?;
+            offset = rewriter.map.skip_superseded(run.next_offset);
+            self.partition.purge_sealed().await?;
+        }
+        Ok(self.step(rewriter, move |it, _| it.finish(end)).await?.result)
+    }
+
+    /// Runs `work` on another thread, and proposes the blocks that it has completed.
+    async fn step(
+        &mut self,
+        mut rewriter: Box<Rewriter>,
+        work: impl FnOnce(&mut Rewriter, &mut BackPointers<'_>) -> Result<(), BatchReadError>
+        + Send
+        + 'static,
+    ) -> Result<Box<Rewriter>, CleanError> {
+        // AFTER the read: what another leader has written since does not fit the rewriter's state.
+        self.check_term()?;
+        let partition = self.partition.clone();
+        let work = move || {
+            let mut pointers = BackPointers::of(&partition, rewriter.sealed.offsets.end);
+            work(&mut rewriter, &mut pointers).map(|()| rewriter)
+        };
+        let mut rewriter = run_blocking(WorkClass::Upkeep, work).await?;
+        for step in std::mem::take(&mut rewriter.steps) {
+            self.check_space(0)?;
+            self.generation = self.propose(step).await?;
+        }
+        Ok(rewriter)
+    }
+
+    async fn propose(&self, step: CleanStep) -> Result<u64, CleanError> {
+        self.partition.raft.ensure_writable(Instant::now() + limits::PROPOSAL_TIMEOUT).await?;
+        // Apply would refuse a stale block, but its entry could bring erased records into the log.
+        self.check_term()?;
+        self.partition.yield_to_transfer()?;
+        self.partition.propose_clean(self.generation, step).await
+    }
+
+    async fn wait_for_followers(&self, index: u64) {
+        let until = Instant::now() + limits::CLEANER_FOLLOWER_WAIT;
+        while self.partition.replicated_index() < index && Instant::now() < until {
+            sleep(limits::INTEGRITY_POLL).await;
+        }
+    }
+
+    fn check_term(&self) -> Result<(), CleanError> {
+        let is_same = self.partition.leads() && self.partition.raft.summary().term == self.term;
+        self.partition.ensure_open()?;
+        is_same.then_some(()).ok_or(CleanError::Overtaken)
+    }
+
+    /// Fails if `bytes` don't fit on this disk, or any replica's disk has reached its reserve.
+    fn check_space(&self, bytes: u64) -> Result<(), CleanError> {
+        let (status, liveness) =
+            (self.partition.raft.status(), &self.partition.context.linearizer.liveness);
+        let left = self.partition.shared.blocks.space_left();
+        if left < bytes || liveness.disk_low(status.members.values().copied()) {
+            return Err(CleanError::NoSpace);
+        }
+        Ok(())
+    }
+}
+
+fn missing(offset: u64) -> BatchReadError {
+    BatchReadError::Record { offset, reason: "the log does not have it" }
+}

@@ -1,0 +1,120 @@
+//! Decides whether a partition needs a pass, from replicated state and two lookups.
+
+use std::sync::atomic::Ordering;
+
+use node_core::partition::Sealed;
+use node_core::partition::retention::Retention;
+use node_core::topic_config::Compaction;
+use tokio::time::Instant;
+
+use super::{CleanPolicy, PassKind};
+use crate::partition::{BatchReadError, Partition, PartitionView};
+use node_runtime::limits;
+
+impl Partition {
+    /// Whether this leader should run a pass of that kind now.
+    pub async fn needs_pass(
+        &self,
+        kind: PassKind,
+        policy: &CleanPolicy,
+    ) -> Result<bool, BatchReadError> {
+        if self.cleaner.failure.lock().as_ref().is_some_and(|it| Instant::now() < it.1) {
+            return Ok(false);
+        }
+        let view = self.view();
+        let sealed = view.sealed.clone().unwrap_or_default();
+        let is_outdated = policy.outdates(&sealed);
+        if kind == PassKind::Seal {
+            return Ok(!is_outdated && self.needs_sealing(&view, &sealed, policy).await?);
+        }
+        let must_erase = sealed.last_pass.erased_id_last
+            < policy.erasure_id_due.min(view.erasure_id())
+            || sealed.erased.ends().len() >= limits::ERASED_KEYS_MAX;
+        match policy.compaction {
+            _ if is_outdated || must_erase => Ok(true),
+            Some(compaction) => self.needs_compaction(&view, &sealed, compaction).await,
+            None => Ok(false),
+        }
+    }
+
+    /// The end of the records that are old enough to be compacted.
+    pub(super) async fn compactable_end(
+        &self,
+        view: &PartitionView,
+        Compaction { lag_ms_min, .. }: Compaction,
+    ) -> Result<u64, BatchReadError> {
+        if lag_ms_min == 0 {
+            return Ok(view.stable_offset);
+        }
+        let old_ms = self.context.clock.now_ms().saturating_sub(lag_ms_min);
+        self.reader
+            .first_entry_where(view.log_start, view.stable_offset, move |it| it.time_ms > old_ms)
+            .await
+    }
+
+    async fn needs_sealing(
+        &self,
+        view: &PartitionView,
+        sealed: &Sealed,
+        CleanPolicy { config, compaction, .. }: &CleanPolicy,
+    ) -> Result<bool, BatchReadError> {
+        // A pass leaves its blocks in the log too. They stay there only if sealing what has come
+        // since would cost about as much as it frees, and the next compaction purges them in time.
+        let log_bytes = view.bytes_kept - sealed.bytes;
+        let may_stay = compaction.is_some() && config.retention_in_force() == Retention::default();
+        let last = sealed.last_pass;
+        if last.copied_bytes > 2 * log_bytes
+            || (last.copied_bytes > 0 && last.was_full && !may_stay)
+        {
+            return Ok(true);
+        }
+        let start = sealed.offsets.end.max(view.log_start);
+        Ok(config.has_proofs()
+            && start < view.stable_offset
+            && (start < self.cleaner.wanted_end.load(Ordering::Relaxed)
+                || log_bytes >= config.checkpoint_list.bytes
+                || self.age_ms(start).await? >= config.checkpoint_list.ms))
+    }
+
+    async fn needs_compaction(
+        &self,
+        view: &PartitionView,
+        Sealed { last_pass: last, .. }: &Sealed,
+        compaction: Compaction,
+    ) -> Result<bool, BatchReadError> {
+        let now_ms = self.context.clock.now_ms();
+        if last
+            .tombstone_ms
+            .is_some_and(|ms| ms.saturating_add(compaction.delete_retention_ms) < now_ms)
+        {
+            return Ok(true);
+        }
+        let start = last.compacted_end.max(view.log_start);
+        if start >= view.stable_offset {
+            return Ok(false);
+        }
+        let age_ms = self.age_ms(start).await?;
+        let end = self.compactable_end(view, compaction).await?;
+        // An estimate, for which all new records have one size.
+        let part = end.saturating_sub(start) as f64 / (view.high_watermark - start) as f64;
+        let dirty = part * view.bytes_kept.saturating_sub(last.compacted_bytes) as f64;
+        let is_closed = dirty >= compaction.segment_bytes as f64 || age_ms >= compaction.segment_ms;
+        let is_dirty = dirty >= compaction.dirty_ratio_min * (dirty + last.compacted_bytes as f64);
+        Ok(start < end && (age_ms >= compaction.lag_ms_max || (is_closed && is_dirty)))
+    }
+
+    async fn age_ms(&self, offset: u64) -> Result<u64, BatchReadError> {
+        let stamp = self.reader.stamp_at(offset).await?;
+        Ok(stamp.map_or(0, |stamp| self.context.clock.now_ms().saturating_sub(stamp.time_ms)))
+    }
+}
+
+impl CleanPolicy {
+    /// Whether the topic has got its key index or its proofs after some block was made.
+    pub(super) fn outdates(&self, sealed: &Sealed) -> bool {
+        let tree_end = sealed.frontier.as_ref().map_or(0, |frontier| frontier.size());
+        let lacks_tree = tree_end.max(sealed.offsets.start) < sealed.offsets.end;
+        (self.config.keys_indexed && sealed.lacks_pointers)
+            || (self.config.has_proofs() && lacks_tree)
+    }
+}

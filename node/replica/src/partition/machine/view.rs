@@ -1,0 +1,78 @@
+//! What readers see of a replica's state.
+
+use std::sync::Arc;
+
+use node_core::partition::retention::CheckpointClock;
+use node_core::partition::{ChainHash, CheckpointSummary, PartitionState, Sealed};
+use node_core::time::EntryTime;
+
+/// The applied state of a partition replica, as published to readers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PartitionView {
+    /// First offset that may be read.
+    pub log_start: u64,
+    /// First offset in the Raft log.
+    pub stored_from: u64,
+    /// End (exclusive) of what this replica may serve.
+    pub high_watermark: u64,
+    /// No record below this offset is in an open transaction.
+    pub stable_offset: u64,
+    pub(crate) aborted_end: u64,
+    pub chain_hash: ChainHash,
+    pub bytes_kept: u64,
+    pub producers: usize,
+    /// The keys of all records below this offset are indexed.
+    pub keys_end: u64,
+    /// The sizes of the tables in memory, which are limited; 0 once they are on disk.
+    pub keys: usize,
+    pub(crate) event_ids: usize,
+    pub(crate) time_last: EntryTime,
+    /// The checkpoint list. Retention uses it with the following two fields.
+    pub(crate) checkpoints: Arc<Vec<CheckpointSummary>>,
+    pub(crate) bytes_total: u64,
+    pub(crate) checkpoint_clock: CheckpointClock,
+    /// `None` if the partition was never compacted, erased or proved.
+    pub sealed: Option<Arc<Sealed>>,
+    /// The blocks are those of a snapshot, and newer than the applied entries.
+    pub(crate) awaits_entries: bool,
+}
+
+impl PartitionView {
+    /// The records below this offset are read from blocks.
+    pub fn sealed_end(&self) -> u64 {
+        self.sealed.as_ref().map_or(0, |sealed| sealed.offsets.end)
+    }
+
+    /// The id of the last erasure that reads obey.
+    pub fn erasure_id(&self) -> u64 {
+        self.sealed.as_ref().map_or(0, |sealed| sealed.erased.id_last)
+    }
+
+    /// Whether records that `earlier` had may have been deleted, hidden or moved.
+    pub(crate) fn has_removed_since(&self, earlier: &Self) -> bool {
+        let marks = |view: &Self| (view.log_start, view.sealed.as_ref().map(|it| it.index));
+        marks(self) != marks(earlier)
+    }
+}
+
+pub(super) fn view_of(state: &PartitionState) -> PartitionView {
+    PartitionView {
+        log_start: state.log_start(),
+        stored_from: state.retained().stored_from,
+        high_watermark: state.next_offset(),
+        stable_offset: state.stable_offset().max(state.log_start()),
+        aborted_end: state.aborted_end(),
+        chain_hash: state.chain_hash(),
+        bytes_kept: state.bytes_kept(),
+        producers: state.producer_count(),
+        keys: state.keys().len(),
+        keys_end: state.keys_end(),
+        event_ids: state.event_id_count(),
+        time_last: state.time_last(),
+        checkpoints: state.checkpoints_shared(),
+        bytes_total: state.bytes_total(),
+        checkpoint_clock: state.checkpoint_clock(),
+        sealed: state.sealed().cloned(),
+        awaits_entries: state.sealed().map(|it| it.index) > state.applied().map(|it| it.index),
+    }
+}
