@@ -11,6 +11,7 @@ mod consume;
 mod demo;
 mod events;
 mod group;
+mod integrity;
 mod node;
 mod partition;
 mod read;
@@ -40,6 +41,7 @@ pub(crate) use consume::ConsumeArgs;
 pub(crate) use demo::DemoArgs;
 pub(crate) use events::{FoldArgs, GetArgs, SearchArgs, SpanArgs, StateArgs, TraceArgs};
 pub(crate) use group::{CommitArgs, GroupCommand, LagArgs, SeekArgs};
+pub(crate) use integrity::{EraseArgs, ProofCommand};
 pub(crate) use node::{NodeCommand, WaitArgs};
 pub(crate) use partition::{Before, MoveArgs, PartitionCommand};
 pub(crate) use read::{DEFAULT_FORMAT, KEY_FORMAT, KeysArgs, LevelArg, OnGap, ReadArgs};
@@ -160,6 +162,18 @@ pub(crate) enum Command {
     Rebalance(RebalanceCommand),
     /// Show what the latency targets reach, and what is held back for them
     Latency,
+    /// Erase all events of a key, from every read and from the files of every node
+    Erase(EraseArgs),
+    /// List the erasures, and what each still waits for
+    Erasures,
+    /// Check and repair all replicas of a topic now; without a topic, show the last scrubs
+    Verify {
+        /// Name of the topic
+        topic: Option<String>,
+    },
+    /// Get and check proofs that events are in the log, and that it was not rewritten
+    #[command(subcommand)]
+    Proof(ProofCommand),
     /// Add, list and remove users
     #[command(subcommand)]
     User(UserCommand),

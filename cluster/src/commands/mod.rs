@@ -9,6 +9,7 @@ mod completions;
 mod confirm;
 mod consume;
 mod context;
+mod erase;
 mod group;
 mod keys;
 mod latency;
@@ -17,6 +18,7 @@ mod node;
 mod offsets;
 mod partition;
 mod printer;
+mod proof;
 mod read;
 mod rebalance;
 mod state;
@@ -24,6 +26,7 @@ mod topic;
 mod trace;
 mod transaction;
 mod upgrade;
+mod verify;
 
 use anyhow::Context as _;
 use quipu_client::{Client, ClientConfig, ConnectError, ErrorCode};
@@ -65,6 +68,10 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Node(command) => Box::pin(node::run(&global, command)).await,
         Command::Rebalance(command) => Box::pin(rebalance::run(&global, command)).await,
         Command::Latency => Box::pin(latency::run(&global)).await,
+        Command::Erase(args) => Box::pin(erase::erase(&global, args)).await,
+        Command::Erasures => Box::pin(erase::list(&global)).await,
+        Command::Verify { topic } => Box::pin(verify::run(&global, topic)).await,
+        Command::Proof(command) => Box::pin(proof::run(&global, command)).await,
         Command::User(command) => Box::pin(access::user(&global, command)).await,
         Command::Token(command) => Box::pin(access::token(&global, command)).await,
         Command::Acl(command) => Box::pin(access::acl(&global, command)).await,

@@ -58,6 +58,12 @@ pub(crate) fn bytes(count: u64) -> String {
 /// Placeholder for a cell without a value.
 pub(crate) const NONE: &str = "-";
 
+/// Milliseconds since 1970 as a time in UTC, to the second.
+pub(crate) fn time(ms: Option<u64>) -> String {
+    let time = ms.and_then(|ms| jiff::Timestamp::from_second((ms / 1_000).cast_signed()).ok());
+    time.map_or_else(|| NONE.to_owned(), |time| time.to_string())
+}
+
 #[cfg(test)]
 mod tests {
     use expect_test::expect;

@@ -1,4 +1,4 @@
-//! A single-node local cluster that tests drive through the `quipu` command.
+//! A local cluster that tests drive through the `quipu` command.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -12,8 +12,16 @@ pub(crate) struct LocalCluster {
 
 impl LocalCluster {
     pub(crate) fn start(folder: &Path) -> LocalCluster {
-        let local = LocalCluster { dir: folder.join("quipu"), port: free_port() };
-        local.succeed(&["cluster", "up", "-n", "1", "--base-port", &local.port.to_string()], "");
+        Self::with_nodes(folder, 1)
+    }
+
+    pub(crate) fn with_nodes(folder: &Path, count: u16) -> LocalCluster {
+        let port = local_nodes::ports::free(count.into()).unwrap()[0];
+        let local = LocalCluster { dir: folder.join("quipu"), port };
+        local.succeed(
+            &["cluster", "up", "-n", &count.to_string(), "--base-port", &port.to_string()],
+            "",
+        );
         local
     }
 

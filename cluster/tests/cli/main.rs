@@ -9,6 +9,7 @@ mod bench;
 mod event_formats;
 mod events;
 mod files;
+mod integrity;
 mod keys;
 mod local;
 mod pages;

@@ -1,0 +1,64 @@
+//! `quipu erase` and `quipu erasures`.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use tokio::time::{Instant, sleep};
+
+use crate::args::{EraseArgs, GlobalArgs};
+use crate::commands::{confirm, connect, is_json};
+use crate::output::table::Column::{Number, Text};
+use crate::output::table::{NONE, table, time};
+use crate::output::{live, note, print, print_json, print_line};
+
+const POLL: Duration = Duration::from_millis(500);
+/// How long a wait stays silent about what is missing.
+const SILENT: Duration = Duration::from_secs(30);
+
+pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Result<()> {
+    confirm::deletion("the key's events in topic", &args.topic, args.yes)?;
+    let key = args.key.map(Into::into).or(args.key_base64).context("name a key")?;
+    let admin = connect(global).await?.admin();
+    let mut erasure = admin.erase(&args.topic, key, args.now).await?;
+    let (id, bar) = (erasure.id, live::progress(None));
+    let (deadline, mut told_at) =
+        (Instant::now() + Duration::from_secs(args.within), Instant::now());
+    while args.now && erasure.done_ms.is_none() {
+        let missing = format!("erasure {id} goes on: {}", erasure.missing.join("; "));
+        ensure!(Instant::now() < deadline, "{missing}");
+        if bar.is_hidden() && told_at.elapsed() > SILENT {
+            note(&missing);
+            told_at = Instant::now();
+        }
+        bar.set_message(missing);
+        sleep(POLL).await;
+        let all = admin.integrity().await.with_context(|| format!("erasure {id} goes on"))?;
+        erasure = all.erasures.into_iter().find(|it| it.id == id).unwrap_or(erasure);
+    }
+    bar.finish_and_clear();
+    match erasure.done_ms {
+        _ if is_json(global) => print_json(&erasure),
+        Some(_) => print_line(&format!("erasure {id}: the events are gone from all nodes")),
+        None => {
+            let due = time(Some(erasure.due_ms));
+            print_line(&format!(
+                "erasure {id}: the events are hidden, and leave all nodes by {due}"
+            ))
+        }
+    }
+}
+
+pub(super) async fn list(global: &GlobalArgs) -> anyhow::Result<()> {
+    let erasures = connect(global).await?.admin().integrity().await?.erasures;
+    if is_json(global) {
+        return erasures.iter().try_for_each(print_json);
+    }
+    let mut columns = vec![Number("id")];
+    columns.extend(["topic", "requested", "due", "done", "missing"].map(Text));
+    let rows = erasures.into_iter().map(|it| {
+        let [requested, due, done] = [Some(it.requested_ms), Some(it.due_ms), it.done_ms].map(time);
+        let missing = if it.missing.is_empty() { NONE.to_owned() } else { it.missing.join("; ") };
+        vec![it.id.to_string(), it.topic, requested, due, done, missing]
+    });
+    print(table(&columns, rows).as_bytes())
+}

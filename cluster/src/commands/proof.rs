@@ -1,0 +1,80 @@
+//! `quipu proof`: gets signed heads with their proofs, and checks them without a cluster.
+
+use std::path::Path;
+
+use anyhow::{Context as _, ensure};
+use quipu_proof::{Head, Proof};
+use quipu_proto::v1::ProveRequest;
+use serde_json::json;
+
+use crate::args::{GlobalArgs, ProofCommand};
+use crate::commands::{connect, is_json};
+use crate::input::json_values::JsonValues;
+use crate::output::{print_json, print_line};
+
+pub(super) async fn run(global: &GlobalArgs, command: ProofCommand) -> anyhow::Result<()> {
+    let (ProofCommand::Get { since, .. } | ProofCommand::Check { since, .. }) = &command;
+    let earlier = match since {
+        Some(file) => Some(read(file).await?.head),
+        None => None,
+    };
+    let earlier = earlier.as_ref();
+    match command {
+        ProofCommand::Get { topic, partition, offset, .. } => {
+            let partition = partition.or(earlier.map(|head| head.partition)).unwrap_or(0);
+            let since_size = earlier.map(|head| head.size);
+            let request = ProveRequest { topic, partition, offset, since_size };
+            let json = connect(global).await?.admin().prove(&request).await?;
+            let proof: Proof = serde_json::from_str(&json).context("the answer is not a proof")?;
+            // A proof that fails is printed too, because it is signed evidence.
+            print_line(&json)?;
+            let answered =
+                (&proof.head.topic, proof.head.partition, proof.event.as_ref().map(|it| it.offset));
+            ensure!(
+                answered == (&request.topic, partition, offset),
+                "the proof is of something else"
+            );
+            proof.check(earlier).context("the proof does NOT hold")
+        }
+        ProofCommand::Check { file, public_key, .. } => {
+            let proof = read(&file).await?;
+            proof.check(earlier).context("the proof does NOT hold")?;
+            let signer = &proof.head.public_key;
+            let is_trusted = public_key.is_none_or(|key| key == signer.0);
+            ensure!(is_trusted, "the proof does NOT hold: it is signed by the key {signer}");
+            report(global, &proof, earlier)
+        }
+    }
+}
+
+fn report(global: &GlobalArgs, proof: &Proof, earlier: Option<&Head>) -> anyhow::Result<()> {
+    let offset = proof.event.as_ref().map(|event| event.offset);
+    let since_size = earlier.map(|head| head.size);
+    if is_json(global) {
+        return print_json(
+            &json!({ "head": proof.head, "offset": offset, "since_size": since_size }),
+        );
+    }
+    let Head { topic, partition, size, public_key, .. } = &proof.head;
+    let topic = topic.escape_debug();
+    let mut lines = vec![format!(
+        "the head of {topic}/{partition} has size {size}, and is signed by {public_key}"
+    )];
+    lines.extend(offset.map(|offset| format!("it includes the event at offset {offset}")));
+    lines.extend(since_size.map(|size| format!("it extends the head of size {size}")));
+    if proof.extends.is_some() && earlier.is_none() {
+        lines.push("whether it extends an earlier head was not checked; add --since".to_owned());
+    }
+    print_line(&lines.join("\n"))
+}
+
+async fn read(path: &Path) -> anyhow::Result<Proof> {
+    let read = async {
+        let file = tokio::io::BufReader::new(tokio::fs::File::open(path).await?);
+        let mut values = JsonValues::new(file, quipu_proto::MESSAGE_BYTES_MAX);
+        let value = values.next().await?.context("the file is empty")?;
+        ensure!(values.next().await?.is_none(), "the file has more than one");
+        Ok(serde_json::from_slice(&value.bytes)?)
+    };
+    read.await.with_context(|| format!("can't read a proof from {}", path.display()))
+}

@@ -1,0 +1,79 @@
+//! Erasure and scrubbing in the files of three real nodes.
+
+use std::fs;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::local::LocalCluster;
+
+/// The files below `folder` that have `text`.
+fn search(folder: &Path, text: &str) -> Vec<PathBuf> {
+    let found = std::process::Command::new("grep").args(["-rlF", text]).arg(folder).output();
+    String::from_utf8(found.unwrap().stdout).unwrap().lines().map(PathBuf::from).collect()
+}
+
+#[track_caller]
+fn until(is_reached: impl Fn() -> bool) {
+    let pause = |_: &_| std::thread::sleep(Duration::from_millis(200));
+    assert!((0..300).inspect(pause).any(|_| is_reached()), "not reached in a minute");
+}
+
+#[test]
+fn an_erased_key_and_a_deleted_topic_leave_every_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, folder) = (LocalCluster::with_nodes(folder.path(), 3), folder.path());
+    for (topic, line) in [("people", "lovelace:MARKED"), ("gone", "k:DELETED")] {
+        local.succeed(&["topic", "create", topic, "-p", "2"], "");
+        // Small entries are also in RocksDB, large ones only in segments.
+        for padding in [0, 2_000] {
+            let lines = format!("bob:KEPT\n{line}{}\n", ".".repeat(padding));
+            local.succeed(&["append", topic, "-K", ":", "--compression", "none"], lines);
+        }
+    }
+    let read = || local.succeed(&["read", "people", "-f", "%k,"], "");
+    local.succeed(&["erase", "people", "--key", "lovelace", "--yes"], "");
+    assert_eq!(read(), "bob,bob,");
+    assert!(local.succeed(&["erasures"], "").contains("node 3 has not rewritten partition"));
+    assert!(search(folder, "MARKED").len() >= 3);
+
+    local
+        .succeed(&["erase", "people", "--key", "lovelace", "--yes", "--now", "--within", "60"], "");
+    let left = [search(folder, "MARKED"), search(folder, "lovelace")].concat();
+    assert!(left.is_empty(), "{left:?}");
+    assert_eq!(read(), "bob,bob,");
+
+    local.succeed(&["topic", "rm", "gone", "--yes"], "");
+    assert!(!search(folder, "DELETED").is_empty());
+    local.succeed(&["cluster", "set", "erase.within.ms=4000"], "");
+    until(|| search(folder, "DELETED").is_empty());
+}
+
+#[test]
+fn damage_in_every_hundredth_block_of_a_node_is_repaired_without_a_reader() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, folder) = (LocalCluster::with_nodes(folder.path(), 3), folder.path());
+    let lines = String::from_iter((0..8_000).map(|number| format!("VALUE{number:1000}\n")));
+    for topic in ["log", "blocks"] {
+        local.succeed(&["topic", "create", topic], "");
+        local.succeed(&["append", topic, "--compression", "none"], &lines);
+    }
+    // This seals the one topic, and closes the newest segments.
+    local.succeed(&["erase", "blocks", "--key", "nobody", "--yes", "--now", "--within", "60"], "");
+    let segments = search(folder, "VALUE");
+    for path in segments.iter().filter(|path| path.parent() == segments[0].parent()) {
+        let file = fs::OpenOptions::new().write(true).open(path).unwrap();
+        for position in (100_000..file.metadata().unwrap().len()).step_by(100 * 4_096) {
+            file.write_all_at(b"FLIPPED", position).unwrap();
+        }
+    }
+    local.succeed(&["cluster", "set", "scrub.interval.ms=1000"], "");
+    until(|| search(folder, "FLIPPED").is_empty());
+    let events = || String::from_utf8(local.run(&["read", "_repairs"], "").stdout).unwrap();
+    until(|| events().contains("entry") && events().contains("block at offset"));
+    assert!(local.succeed(&["cluster", "health"], "").contains("repaired"));
+    for topic in ["log", "blocks"] {
+        assert_eq!(local.succeed(&["verify", topic], "").matches(" 0  intact").count(), 3);
+        assert!(local.succeed(&["read", topic, "-f", "%s\n"], "") == lines);
+    }
+}
