@@ -264,3 +264,12 @@ def test_a_forked_python_process_does_not_repeat_the_keys_of_its_parent(cluster)
     child.join(60)
     client.append(topic, NewEvent("parent"))
     assert [event.type for event in client.read(topic)] == ["before", "child", "parent"]
+
+
+def test_an_erased_key_is_hidden_and_keeps_its_version(cluster, connect):
+    client, topic = connect(), cluster.topic(1, keys="indexed")
+    for key in "ada", "bob":
+        client.append(topic, [NewEvent("named", key)], key=key)
+    assert client.erase(topic, "ada", now=True) > 0
+    client.append(topic, [NewEvent("named", "anonymous")], key="ada", expected_version=1)
+    assert data(client.read(topic)) == ["bob", "anonymous"]

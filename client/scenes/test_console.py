@@ -71,6 +71,17 @@ def test_the_first_view_is_small_and_shows_a_killed_node(cluster, page):
     expect(page.locator("h1")).to_have_text("The cluster is healthy")
 
 
+def test_the_overview_shows_scrubs_and_open_erasures(cluster, page):
+    topic = cluster.topic(1)
+    cluster.quipu("erase", topic, "--key", "ada", "--yes")
+    page.goto(cluster.urls[0])
+    expect(page.get_by_role("columnheader", name="Last scrub")).to_be_visible()
+    row = page.get_by_role("row").filter(has_text=topic).filter(has_text="has not")
+    expect(row).to_contain_text("has not rewritten partition 0")
+    cluster.quipu("erase", topic, "--key", "ada", "--yes", "--now")
+    expect(row).to_have_count(0)
+
+
 def test_a_latency_target_is_plotted_with_its_p99(cluster, page):
     topic = cluster.topic(1, **{"latency.p99": "900ms"})
     page.goto(cluster.urls[0])

@@ -35,6 +35,7 @@ class Client(Session):
     """A client of a cluster. Threads may share it."""
 
     create_topic = _method(_calls.create_topic)
+    erase = _method(_calls.erase)
     append = _method(_calls.append)
     append_atomic = _method(_calls.append_atomic)
     page = _method(_calls.page)

@@ -100,6 +100,13 @@ def append_atomic(
     return [_appended(part) for part in answer["parts"]]
 
 
+def erase(self: Session, topic: str, key: Key, *, now: bool = False) -> Steps[int]:
+    """Erases all events that a key has so far. Returns the erasure's id once they are hidden."""
+    body = {"key_base64": _base64(key), "now": now}
+    answer = yield from self._call("POST", f"/v1/topics/{segment(topic)}/erasures", body=body)
+    return int(answer["id"])
+
+
 def page(
     self: Session,
     topic: str,

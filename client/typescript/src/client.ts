@@ -123,6 +123,13 @@ export class Client {
     return (await this.#postOnce<{ parts: Appended[] }>("/v1/append", { body })).parts;
   }
 
+  /** Erases all events that a key has so far. Returns the erasure's id once they are hidden. */
+  async erase(topic: string, key: string | Uint8Array, { now = false } = {}): Promise<number> {
+    const body = stringifyJson({ key_base64: toBase64(key), now });
+    const path = `/v1/topics/${segment(topic)}/erasures`;
+    return (await this.#transport.call<{ id: number }>("POST", path, { body })).id;
+  }
+
   /** Reads one page. */
   async page<Data>(topic: string, options: PageOptions = {}): Promise<Page<Data>> {
     const { start, waitMs, signal, ...rest } = options;

@@ -3,6 +3,7 @@
 import { useGet } from "../api";
 import { bytes, count } from "../format";
 import { type Columns, Loaded, Table } from "../table";
+import { Integrity } from "./integrity";
 import { LatencyTargets } from "./latency";
 import { TrafficPlots } from "./traffic";
 
@@ -49,6 +50,7 @@ export function Overview() {
       </section>
       <TrafficPlots />
       <LatencyTargets />
+      <Integrity />
       <section>
         <h2>Nodes</h2>
         <Loaded of={cluster}>
