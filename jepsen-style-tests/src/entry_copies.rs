@@ -33,6 +33,7 @@ impl EntryCopies {
         for (node, disk) in disks {
             let corrupted = disk.damaged_keys();
             disk.for_each_row(|space, key, value| match space {
+                Space::Log if keys::BlockTable::of_data(key).is_some() => {}
                 Space::Log => {
                     let Some((group, index)) = keys::parse_log_entry(key) else { return };
                     let whole = !corrupted.contains(&(space, key.clone()));

@@ -26,6 +26,7 @@ use crate::history::{Answer, Call};
 use crate::nemesis::LeaderCache;
 use crate::plan::Plan;
 use crate::violation::Violation;
+use crate::workload::compaction::CompactionWorkload;
 use crate::workload::events::EventWorkload;
 use crate::workload::transactions::TransactionWorkload;
 use crate::workload::{Phase, TOPIC, WaitGroup, Worker};
@@ -62,6 +63,7 @@ pub struct Operator {
     /// The shared state of the event clients, if the plan has any.
     pub event_workload: Option<EventWorkload>,
     pub transactions: Rc<TransactionWorkload>,
+    pub compaction: Rc<CompactionWorkload>,
     pub violation_sink: ViolationSink,
 }
 
@@ -101,6 +103,8 @@ impl Operator {
         }
         let final_state = async || Box::pin(self.transactions.read_final_state(&client)).await;
         require("the end of all transactions", SERVES_WITHIN, final_state).await?;
+        let final_state = async || Box::pin(self.compaction.read_final_state(&client)).await;
+        require("the end of all erasures", SERVES_WITHIN * 2, final_state).await?;
         self.fetch_group_offsets(&client, plan.topic.partitions).await
     }
 

@@ -63,6 +63,8 @@ pub struct Plan {
     pub aggregates: u32,
     #[serde(default)]
     pub has_transactions: bool,
+    #[serde(default)]
+    pub has_compaction: bool,
     /// The appends of each such client before it sets `keys=indexed`; with 0 the topic begins so.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub appends_before_key_index: u32,
@@ -230,6 +232,7 @@ impl Plan {
             kafka: KafkaPlan::default(),
             aggregates: 0,
             has_transactions: false,
+            has_compaction: false,
             appends_before_key_index: 0,
             events: None,
             guests: 0,
@@ -253,6 +256,17 @@ impl Plan {
                 committers: 1,
                 ..plan
             },
+            Workload::Compaction => {
+                let producers = plan.producers[..1].to_vec();
+                Self {
+                    has_compaction: true,
+                    producers,
+                    readers: 1,
+                    consumers: 0,
+                    committers: 1,
+                    ..plan
+                }
+            }
             Workload::Aggregates => plan.with_aggregates(&mut rng),
             Workload::Kafka => plan.with_kafka(&mut rng),
             Workload::Events => plan.with_events(&mut rng),

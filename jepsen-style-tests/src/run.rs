@@ -27,6 +27,7 @@ use crate::report::{self, Finding, Report};
 use crate::trace::Trace;
 use crate::violation::{LevelViolation, Violation};
 use crate::workload::access::AccessWorkload;
+use crate::workload::compaction::CompactionWorkload;
 use crate::workload::events::EventWorkload;
 use crate::workload::transactions::TransactionWorkload;
 use crate::workload::{
@@ -84,6 +85,9 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
     if plan.has_transactions {
         violations.extend(simulation.transactions.check(&mut faults));
     }
+    if plan.has_compaction {
+        violations.extend(simulation.compaction.check(&simulation.world, &mut faults));
+    }
     if plan.guests > 0 {
         faults.count("calls of users", simulation.guests.served.get());
         faults.count("calls of revoked users", simulation.guests.kept_out.get());
@@ -130,6 +134,7 @@ struct Simulation {
     violation_sink: ViolationSink,
     event_workload: Option<EventWorkload>,
     transactions: Rc<TransactionWorkload>,
+    compaction: Rc<CompactionWorkload>,
     guests: AccessWorkload,
     /// When the faults were healed.
     healed: Option<Duration>,
@@ -152,6 +157,7 @@ impl Simulation {
             event_workload: plan.events.map(EventWorkload::new),
             healed: None,
             transactions: Rc::default(),
+            compaction: Rc::default(),
         };
         simulation.with_clients(plan)
     }
@@ -187,6 +193,7 @@ impl Simulation {
             last_members,
             event_workload: self.event_workload.clone(),
             transactions: self.transactions.clone(),
+            compaction: self.compaction.clone(),
             violation_sink: self.violation_sink.clone(),
         };
         self.world.add_client("operator", operator.run(plan.clone()));
@@ -250,6 +257,9 @@ impl Simulation {
         }
         if plan.has_transactions {
             all.extend(self.transactions.tasks(|name| workers.new_worker(self, plan, name)));
+        }
+        if plan.has_compaction {
+            all.extend(self.compaction.tasks(|name| workers.new_worker(self, plan, name)));
         }
         if plan.sets_targets {
             all.push(targets::set_targets(workers.new_worker(self, plan, "targets")).boxed_local());

@@ -41,6 +41,8 @@ pub enum Exposure {
     Access(&'static str),
     /// Transfers, and copies between topics.
     Transactions(&'static str),
+    /// Updates and erasures in a compacted topic.
+    Compaction(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
     Cuts,
     /// The loss of a node under many partitions (`quipu-sim load failover`).
@@ -79,6 +81,7 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("revoked_are_out", &["revoked-served"]),
     ("replicas_agree", &["replicas-differ", "batches-differ"]),
     ("checkpoints_rebuild_replicas", &["checkpoint-differs"]),
+    ("removals_have_reasons", &["survivor-changed", "removed-wrongly", "returned", "not-erased"]),
     ("metadata_agrees", &["metadata-differ"]),
     ("levels_are_kept", &["finalized-too-early", "refused-wrongly", "used-too-early"]),
     (
@@ -123,7 +126,9 @@ macro_rules! planted_bugs {
     };
 }
 
-use Exposure::{Access, Aggregates, Cuts, Events, Groups, Kafka, Load, Seeds, Transactions};
+use Exposure::{
+    Access, Aggregates, Compaction, Cuts, Events, Groups, Kafka, Load, Seeds, Transactions,
+};
 
 planted_bugs! {
     AckBeforeSync: "durable", ["acked_appends_survive", "raft_safety"],
@@ -222,6 +227,14 @@ planted_bugs! {
         Transactions("slow-link"), false;
     MarkersNotResumed: "atomic", ["transactions_are_atomic", "serves_after_healing"],
         Transactions("power-cut-all,crash"), false;
+    PurgeBeforeSealed: "removal", ["removals_have_reasons", "serves_after_healing"],
+        Compaction("none"), true;
+    VoterWithoutBlocks: "removal", ["checkpoints_rebuild_replicas", "serves_after_healing"],
+        Compaction("crash"), true;
+    TombstoneBeforeValue: "removal", ["removals_have_reasons"], Compaction("none"), true;
+    AbortedSupersedes: "removal", ["removals_have_reasons"], Compaction("none"), true;
+    VersionRecounted: "removal", ["removals_have_reasons"], Compaction("none"), true;
+    SpareNotSwept: "removal", ["removals_have_reasons"], Compaction("none"), true;
 }
 
 #[cfg(test)]
@@ -248,7 +261,8 @@ mod tests {
     fn the_faults_that_a_bug_needs_exist() {
         for planted in PLANTED_BUGS {
             if let Seeds(faults) | Groups(faults) | Kafka(faults) | Events(faults)
-            | Aggregates(faults) | Access(faults) | Transactions(faults) = planted.exposure
+            | Aggregates(faults) | Access(faults) | Transactions(faults)
+            | Compaction(faults) = planted.exposure
             {
                 assert!(FaultChoice::parse(faults).is_ok(), "{:?}: {faults}", planted.bug);
             }

@@ -60,7 +60,12 @@ fn check_partition(disk: &MemoryEngine, group: GroupId) -> anyhow::Result<u64> {
     let limits = stored.checkpoint_limits();
     let stored_state = original.state()?;
     let mut replayed = Replica::open(MemoryEngine::new(), group, limits)?;
-    for checkpoint in stored.checkpoints() {
+    // With blocks, the log can't begin at a later checkpoint than it does.
+    let checkpoints = if stored.sealed().is_some() { &[] } else { stored.checkpoints() };
+    if stored.sealed().and(stored.start_checkpoint()).is_some() {
+        replayed = original.copy()?;
+    }
+    for checkpoint in checkpoints {
         let position = checkpoint.position;
         let rebuilt = original.rebuild_from(checkpoint)?;
         // The entries up to the checkpoint at the log start are deleted.
@@ -77,13 +82,14 @@ fn check_partition(disk: &MemoryEngine, group: GroupId) -> anyhow::Result<u64> {
     replayed.replay(disk, applied.index)?;
     compare(&stored_state, &replayed.state()?)
         .with_context(|| format!("a replica that applied the log again, up to {applied},"))?;
-    Ok(stored.checkpoints().len() as u64)
+    Ok(checkpoints.len() as u64 + u64::from(stored.sealed().is_some()))
 }
 
 /// Compares two states after moving both log starts to the latest checkpoint.
 fn compare(expected: &State, actual: &State) -> anyhow::Result<()> {
     ensure!(expected.heads == actual.heads, "has stored other versions of keys");
     ensure!(expected.ids == actual.ids, "has stored other event ids");
+    ensure!(expected.block_indexes == actual.block_indexes, "has stored other blocks");
     let advance = advance_to(expected.partition.checkpoints().last());
     let [expected, actual] = [expected, actual].map(|state| {
         let mut state = state.partition.clone();
@@ -114,6 +120,7 @@ struct State {
     partition: PartitionState,
     heads: Vec<Bytes>,
     ids: Vec<SeenId>,
+    block_indexes: Vec<Bytes>,
 }
 
 /// A partition's state machine and its disk, without Raft.
@@ -147,7 +154,15 @@ impl Replica {
         let is_locked = |table: KeyTable| table.keys().any(|key| open.holder_of(key).is_some());
         heads.retain(|row| !KeyTable::decode(row.clone()).is_ok_and(is_locked));
         ids.retain(|id| id.offset < partition.stable_offset());
-        Ok(State { partition, heads, ids })
+        let is_second =
+            row::get(&self.disk, &keys::sealed(self.group))?.is_some_and(|it| it[0] == 1);
+        let table = keys::BlockTable { group: self.group, is_second };
+        Ok(State {
+            partition,
+            heads,
+            ids,
+            block_indexes: row::list(&self.disk, &table.indexes_from(0))?,
+        })
     }
 
     /// Moves this replica's log start to `checkpoint`, as retention would. Returns a new replica
@@ -156,6 +171,10 @@ impl Replica {
         let command = LogCommand::AdvanceStart(advance_to(Some(checkpoint))).encode();
         self.machine.apply_command(next_position(self.machine.state()), command)?;
         self.store_rows()?;
+        self.copy()
+    }
+
+    fn copy(&mut self) -> anyhow::Result<Self> {
         let (snapshot, rows) = self.machine.snapshot()?.context("a checkpoint has no snapshot")?;
         self.disk.write(rows, Durability::Synced)?;
 
@@ -164,6 +183,7 @@ impl Replica {
         let (sender, receiver) =
             self.machine.pages().zip(new.machine.pages()).context("no pages")?;
         let mut staged = receiver.stage(snapshot.data.clone(), None)?;
+        new.disk.write(std::mem::take(&mut staged.rows), Durability::Synced)?;
         while let Some(cursor) = staged.cursor {
             let page = sender.read(snapshot.data.clone(), cursor, PAGE_ROWS)?;
             staged = receiver.stage(snapshot.data.clone(), Some(page.data))?;

@@ -64,6 +64,7 @@ pub mod producers_are_not_refused;
 pub mod raft_safety;
 pub mod read_records_survive;
 pub mod reads_return_what_was_sent;
+pub mod removals_have_reasons;
 pub mod replicas_agree;
 pub mod retries_are_written_once;
 #[cfg(test)]

@@ -18,6 +18,8 @@ pub enum Workload {
     Access,
     /// They move money and copy between topics, in transactions.
     Transactions,
+    /// They update, delete and erase the keys of a compacted topic, and check proofs.
+    Compaction,
 }
 
 impl Workload {
@@ -31,6 +33,7 @@ impl Workload {
             Workload::Events => " --workload events",
             Workload::Access => " --workload access",
             Workload::Transactions => " --workload transactions",
+            Workload::Compaction => " --workload compaction",
         }
     }
 }

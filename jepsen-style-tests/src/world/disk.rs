@@ -15,7 +15,7 @@ use bytes::Bytes;
 use node::env::Disk;
 use node::storage::memory::{Damage, LogEnds, MemoryEngine, MemoryFault};
 use node::storage::segments::simulated::{KeptSectors, SegmentDisk};
-use node::storage::segments::{GcMode, SegmentEngine, SegmentOptions};
+use node::storage::segments::{GcMode, SegmentEngine, SegmentOptions, Sweep};
 use node::storage::{
     Durability, Engine, KeyRange, KeyValue, ScanLimit, Space, StorageError, WriteBatch, keys,
 };
@@ -115,6 +115,14 @@ impl HostDisk {
         value.is_some_and(|value| {
             self.damage(onto, Damage::Replace(value)) && self.damage(from, Damage::Unreadable)
         })
+    }
+
+    /// Whether any row or file has these bytes.
+    pub(crate) fn contains(&self, bytes: &[u8]) -> bool {
+        let mut found = self.real().as_ref().is_some_and(|real| real.disk.files.contains(bytes));
+        self.model
+            .for_each_row(|_, _, value| found |= value.windows(bytes.len()).any(|it| it == bytes));
+        found
     }
 
     /// The segment log's counters, for the report.
@@ -280,6 +288,13 @@ impl Engine for HostDisk {
             recoveries: 0,
         });
         Ok(())
+    }
+
+    fn sweep(&self, sweep: &mut Sweep) -> Result<(), StorageError> {
+        match &*self.real() {
+            Some(real) => real.failure.clone().map_or_else(|| real.store.sweep(sweep), Err),
+            None => self.model.sweep(sweep),
+        }
     }
 
     fn bytes_used(&self) -> Result<u64, StorageError> {

@@ -101,6 +101,9 @@ impl BugSearch {
             Exposure::Seeds(faults) => self.run_seeds(faults, Workload::Mixed, &mut verdict)?,
             Exposure::Groups(faults) => self.run_seeds(faults, Workload::Groups, &mut verdict)?,
             Exposure::Kafka(faults) => self.run_seeds(faults, Workload::Kafka, &mut verdict)?,
+            Exposure::Compaction(faults) => {
+                self.run_seeds(faults, Workload::Compaction, &mut verdict)?
+            }
             Exposure::Transactions(faults) => {
                 self.run_seeds(faults, Workload::Transactions, &mut verdict)?
             }
@@ -227,6 +230,7 @@ fn table(verdicts: &[Verdict]) -> String {
             Exposure::Groups(faults) => format!("{faults}; groups"),
             Exposure::Kafka(faults) => format!("{faults}; Kafka clients"),
             Exposure::Transactions(faults) => format!("{faults}; transactions"),
+            Exposure::Compaction(faults) => format!("{faults}; compaction"),
             Exposure::Aggregates(faults) => format!("{faults}; aggregates"),
             Exposure::Events(faults) => format!("{faults}; events"),
             Exposure::Access(faults) => format!("{faults}; users"),
