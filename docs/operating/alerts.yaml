@@ -43,6 +43,19 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} returned damaged data: replace it"
 
+      - alert: QuipuReplicaDamaged
+        expr: quipu_damaged_replicas > 0
+        for: 10m
+        labels: { severity: critical }
+        annotations:
+          summary: "a scrub on {{ $labels.instance }} could not repair a replica: see quipu verify"
+
+      - alert: QuipuErasureOverdue
+        expr: max(quipu_erasures_overdue) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: "an erasure is not complete in time: see quipu erasures"
+
       - alert: QuipuDiskSlow
         expr: histogram_quantile(0.99, rate(quipu_log_writer_sync_duration_seconds_bucket[5m])) > 0.1
         for: 10m
