@@ -1,15 +1,16 @@
-//! Erasure and scrubbing in the files of three real nodes.
+//! Erasure, scrubbing and proofs in the files of three real nodes.
 
 use std::fs;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use crate::local::LocalCluster;
 
 /// The files below `folder` that have `text`.
 fn search(folder: &Path, text: &str) -> Vec<PathBuf> {
-    let found = std::process::Command::new("grep").args(["-rlF", text]).arg(folder).output();
+    let found = Command::new("grep").args(["-rlF", text]).arg(folder).output();
     String::from_utf8(found.unwrap().stdout).unwrap().lines().map(PathBuf::from).collect()
 }
 
@@ -76,4 +77,33 @@ fn damage_in_every_hundredth_block_of_a_node_is_repaired_without_a_reader() {
         assert_eq!(local.succeed(&["verify", topic], "").matches(" 0  intact").count(), 3);
         assert!(local.succeed(&["read", topic, "-f", "%s\n"], "") == lines);
     }
+}
+
+#[test]
+fn an_event_that_was_replaced_on_all_disks_fails_against_an_earlier_head() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, folder) = (LocalCluster::with_nodes(folder.path(), 3), folder.path());
+    let head = folder.join("head.json");
+    let copy = |from: &str, to: &str| {
+        local.succeed(&["cluster", "down"], "");
+        drop(fs::remove_dir_all(folder.join(to)));
+        let copied = Command::new("cp").args(["-a", from, to]).current_dir(folder).status();
+        assert!(copied.unwrap().success());
+        local.succeed(&["cluster", "up"], "");
+    };
+    local.succeed(&["topic", "create", "t", "--set", "proofs=on"], "");
+    local.succeed(&["append", "t"], "ordered\n");
+    local.succeed(&["proof", "get", "t"], "");
+    copy("quipu", "before");
+    local.succeed(&["append", "t"], "paid 20\n");
+    fs::write(&head, local.succeed(&["proof", "get", "t"], "")).unwrap();
+    let check = ["proof", "get", "t", "--since", head.to_str().unwrap()];
+    local.succeed(&check, "");
+
+    // The nodes themselves compute the checksums of the false history, and sign it.
+    copy("before", "quipu");
+    local.succeed(&["append", "t"], "paid 10\nshipped\n");
+    local.succeed(&["verify", "t"], "");
+    let error = local.fail(&check, "");
+    assert!(error.contains("does NOT hold") && error.contains("size 2"), "{error}");
 }
