@@ -9,7 +9,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
   test-http sim zoo bench bench-http bench-peers bench-plan bench-transactions microbench \
-  fmt lint verify
+  bench-compaction fmt lint verify
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
@@ -110,6 +110,9 @@ bench-peers: $(if $(BINARIES),,dist) ## the same load on Quipu, NATS and Kafka, 
 # With BINARIES=FOLDER it measures that quipud, and builds nothing.
 bench-transactions: $(if $(BINARIES),,dist) ## transactions on Quipu and Kafka, about five minutes
 	python3 -B scripts/peers/transaction_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
+
+bench-compaction: $(if $(BINARIES),,dist) ## compaction on Quipu and Kafka, about ten minutes
+	python3 -B scripts/peers/compaction_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
 
 bench-plan: $(if $(BINARIES),,dist) ## the error of `quipu plan` on ten loads, about five minutes
 	python3 -B scripts/plan $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)

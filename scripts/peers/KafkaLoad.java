@@ -1,5 +1,6 @@
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.nio.ByteBuffer;
 import java.nio.charset.StandardCharsets;
 import java.nio.file.Files;
 import java.nio.file.Path;
@@ -10,7 +11,10 @@ import java.util.Collections;
 import java.util.List;
 import java.util.Locale;
 import java.util.Map;
+import java.util.NavigableMap;
+import java.util.SplittableRandom;
 import java.util.concurrent.Callable;
+import java.util.concurrent.ConcurrentSkipListMap;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Future;
@@ -20,12 +24,15 @@ import java.util.stream.Collectors;
 
 import kafka.tools.StorageTool;
 import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.AlterConfigOp;
+import org.apache.kafka.clients.admin.ConfigEntry;
 import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
 import org.apache.kafka.tools.ConsumerPerformance;
@@ -45,6 +52,8 @@ public final class KafkaLoad {
     private static final long READY_NANOS = 120_000_000_000L;
     private static final int TRANSACTION_RECORDS = 10;
     private static final ExecutorService THREADS = Executors.newCachedThreadPool();
+    /** The latencies of `probe`, by the time when each record was due. */
+    private static final NavigableMap<Long, Long> PROBED = new ConcurrentSkipListMap<>();
 
     public static void main(String[] arguments) throws Exception {
         // Numbers are read by a program.
@@ -65,6 +74,11 @@ public final class KafkaLoad {
                     case "paced" -> paced(servers, topic, Path.of(words[1]), words);
                     case "transact" -> transact(servers, topic, Path.of(words[1]), words);
                     case "visible" -> visible(servers, topic, Path.of(words[1]), words);
+                    case "set" -> set(admin, topic, rest);
+                    case "update" -> update(servers, topic, rest);
+                    case "living" -> living(servers, topic);
+                    case "probe" -> probe(servers, topic, rest);
+                    case "probed" -> probed(Long.parseLong(words[1]), Long.parseLong(words[2]));
                     case "consume" -> ConsumerPerformance.main(rest);
                     default -> throw new IllegalArgumentException(line);
                 }
@@ -230,6 +244,93 @@ public final class KafkaLoad {
             }
         }
         tell(nanos);
+    }
+
+    /** Changes the topic's settings, each given as NAME=VALUE. */
+    private static void set(Admin admin, String topic, String[] words) throws Exception {
+        List<AlterConfigOp> changes = Arrays.stream(words).map(word -> word.split("="))
+            .map(pair -> new ConfigEntry(pair[0], pair[1]))
+            .map(entry -> new AlterConfigOp(entry, AlterConfigOp.OpType.SET)).toList();
+        ConfigResource resource = new ConfigResource(ConfigResource.Type.TOPIC, topic);
+        admin.incrementalAlterConfigs(Map.of(resource, changes)).all().get();
+    }
+
+    /**
+     * Appends random values: one to each key, and then to random keys. Takes the start and the end
+     * in that sequence, the number of keys, and the size of a value.
+     */
+    private static void update(String servers, String topic, String[] words) {
+        long start = Long.parseLong(words[0]);
+        long end = Long.parseLong(words[1]);
+        long keys = Long.parseLong(words[2]);
+        byte[] value = new byte[Integer.parseInt(words[3])];
+        SplittableRandom random = new SplittableRandom(start);
+        ByteArraySerializer bytes = new ByteArraySerializer();
+        Map<String, Object> settings = Map.of("bootstrap.servers", servers, "batch.size", 262_144);
+        try (var producer = new KafkaProducer<>(settings, bytes, bytes)) {
+            for (long number = start; number < end; number++) {
+                long chosen = number < keys ? number : random.nextLong(keys);
+                byte[] key = ByteBuffer.allocate(Long.BYTES).putLong(chosen).array();
+                random.nextBytes(value);
+                producer.send(new ProducerRecord<>(topic, key, value), (it, error) -> check(error));
+                // A new leader may refuse the first batch, which later ones must not overtake.
+                if (number == start) {
+                    producer.flush();
+                }
+            }
+        }
+    }
+
+    /** Prints how many records a consumer gets from the start to the end. */
+    private static void living(String servers, String topic) {
+        ByteArrayDeserializer bytes = new ByteArrayDeserializer();
+        Map<String, Object> settings = Map.of("bootstrap.servers", servers);
+        TopicPartition partition = new TopicPartition(topic, 0);
+        try (var consumer = new KafkaConsumer<>(settings, bytes, bytes)) {
+            consumer.assign(List.of(partition));
+            consumer.seekToBeginning(List.of(partition));
+            long end = consumer.endOffsets(List.of(partition)).get(partition);
+            long count = 0;
+            while (consumer.position(partition) < end) {
+                count += consumer.poll(Duration.ofSeconds(1)).count();
+            }
+            System.out.println(count);
+        }
+    }
+
+    /** Like `paced`, but in the background and without an end. Takes the rate and the size. */
+    private static void probe(String servers, String topic, String[] words) throws Exception {
+        long gap = 1_000_000_000L / Long.parseLong(words[0]);
+        byte[] value = new byte[Integer.parseInt(words[1])];
+        KafkaProducer<byte[], byte[]> producer = producer(servers);
+        producer.send(new ProducerRecord<>(topic, value)).get();
+        THREADS.execute(() -> {
+            for (long at = System.nanoTime(); ; at += gap) {
+                long due = at;
+                while (System.nanoTime() < due) {
+                    LockSupport.parkNanos(due - System.nanoTime());
+                }
+                producer.send(new ProducerRecord<>(topic, value), (place, error) -> {
+                    check(error);
+                    PROBED.put(due, System.nanoTime() - due);
+                });
+            }
+        });
+    }
+
+    /** Prints the latencies of the records that were due between two times of CLOCK_MONOTONIC. */
+    private static void probed(long start, long end) throws Exception {
+        while (PROBED.ceilingKey(end) == null) {
+            Thread.sleep(10);
+        }
+        tell(new ArrayList<>(PROBED.subMap(start, end).values()));
+    }
+
+    private static void check(Exception error) {
+        if (error != null) {
+            error.printStackTrace();
+            System.exit(1);
+        }
     }
 
     /** Begins a transaction, and sends its records to partitions 0 and 1 in turns. */

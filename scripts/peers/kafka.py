@@ -116,8 +116,8 @@ class Kafka(Brokers):
     beside = "Quipu, Kafka's clients"
     leaves_out = (*Brokers.leaves_out, "targeted")
 
-    def __init__(self, synced: bool):
-        self._synced = synced
+    def __init__(self, synced: bool, settings: str = ""):
+        self._settings = "log.flush.interval.messages=1\n" * synced + settings
         self.name = "Kafka, synced" if synced else "Kafka, not synced"
         self.about = (
             f"version {VERSION}, combined brokers and controllers (KRaft), one partition with "
@@ -139,7 +139,7 @@ class Kafka(Brokers):
             config = servers.folder / f"server-{number}.properties"
             values = {"number": number, "port": port, "peer_port": peer_port, "voters": voters}
             text = CONFIG.format(folder=servers.folder, **values)
-            config.write_text(text + "log.flush.interval.messages=1\n" * self._synced)
+            config.write_text(text + self._settings)
             tools.ask("format", "format", "--cluster-id", CLUSTER_ID, "--config", config)
             servers.start([*self._java, *JVM_FLAGS, "kafka.Kafka", config])
 

@@ -71,6 +71,10 @@ class Servers:
                 subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log, **options)
             )
 
+    def pid(self, number: int) -> int:
+        """The servers count from 1."""
+        return self._processes[number - 1].pid
+
     def usage(self) -> Usage:
         """Fails if a server has ended."""
         for number, process in enumerate(self._processes):

@@ -26,6 +26,7 @@ class QuipuForKafka(Brokers):
         address = "127.0.0.1:{}".format
         clients, nodes, metrics = (ports[first : first + SERVERS] for first in (0, 3, 6))
         joined = ",".join(map(address, nodes))
+        self.joined, self.metrics_ports = joined, metrics
         for number, (port, node_port, http_port) in enumerate(zip(clients, nodes, metrics), 1):
             command = [self._quipud, "--node-id", number, "--join", joined]
             command += ["--data-dir", servers.folder / f"data-{number}"]
