@@ -48,10 +48,12 @@ impl Epochs {
         let mut stamped = BytesMut::from(record_set);
         let mut at = 0;
         while let Some(Ok(header)) = stamped.get(at..).map(quipu_batch::BatchHeader::parse) {
-            let term = u64::try_from(header.partition_leader_epoch).unwrap_or(0);
-            let epoch = u32::try_from(self.epoch(term)).unwrap_or(0);
             let end = at + header.size_bytes();
-            if let Some(batch) = stamped.get_mut(at..end) {
+            // An empty batch has no term. With a false epoch, a client would see a truncation.
+            if let Some(batch) = stamped.get_mut(at..end)
+                && let Ok(term) = u64::try_from(header.partition_leader_epoch)
+            {
+                let epoch = u32::try_from(self.epoch(term)).unwrap_or(0);
                 quipu_batch::patch(batch, header.base_offset, epoch);
             }
             at = end;
@@ -96,5 +98,7 @@ mod tests {
             .collect();
         assert_eq!(found, [(0, 13), (1, 13)]);
         assert!(epochs.stamp(Bytes::new()).is_empty());
+        let empty = quipu_batch::sparse::SparseBatch::new(2).finish(5).unwrap();
+        assert_eq!(epochs.stamp(empty.clone()), empty);
     }
 }

@@ -1,8 +1,9 @@
-//! Fetch: returns the records of many partitions as whole batches, which are never decoded.
+//! Fetch: returns the records of many partitions as whole batches.
 //!
 //! Fetch sessions are not supported: every response has session id 0, so clients name all their
 //! partitions in each request.
 
+mod gaps;
 mod requested;
 
 use std::io;
@@ -56,6 +57,7 @@ struct FetchState<'a> {
     /// The consumer's rack, if it sent one.
     rack: Option<RackName>,
     isolation: Isolation,
+    version: i16,
     /// The memory reserved for the response.
     memory: Reservation,
 }
@@ -65,6 +67,8 @@ struct ObservedReplica {
     partition: Arc<Partition>,
     high_watermark: u64,
     was_leader: bool,
+    /// Whether the records of all offsets that were read are removed.
+    is_gap: bool,
 }
 
 /// The result of reading one partition.
@@ -93,6 +97,8 @@ struct FetchPass {
     partitions: Vec<PartitionData>,
     observed: Vec<ObservedReplica>,
     bytes: usize,
+    /// The part of those that only covers gaps. It ends no wait, or some clients would spin.
+    gap_bytes: usize,
     /// Whether to respond without waiting: there is an error or redirect, or a partition has
     /// reached its limit.
     is_due: bool,
@@ -153,7 +159,7 @@ async fn answer(
     let rack = RackName::new(request.rack_id.as_str()).ok();
     let memory = ctx.read_memory.reservation(limits::READ_WAIT_MAX);
     let isolation = isolation_of(request.isolation_level);
-    let mut reading = FetchState { ctx, isolation, fetches, rack, memory };
+    let mut reading = FetchState { ctx, isolation, version, fetches, rack, memory };
     if request.session_id != 0 && request.session_epoch > 0 {
         let unknown = ResponseError::FetchSessionIdNotFound.code();
         return FetchResponse::default().with_error_code(unknown);
@@ -170,7 +176,9 @@ async fn answer(
         let wait_policy =
             if is_alone { WaitPolicy { is_alone, bytes_min, wait: left } } else { NO_WAIT };
         let pass = read_all(&mut reading, &targets, bytes_max, wait_policy).await;
-        let enough = pass.is_due || pass.bytes >= bytes_min || is_alone;
+        let enough = pass.is_due
+            || pass.bytes - pass.gap_bytes >= bytes_min
+            || (is_alone && pass.gap_bytes == 0);
         if enough || Instant::now() >= until {
             let left_out = pass.left_out.filter(|_| pass.is_short);
             *fetches.left_out.lock() = left_out;
@@ -252,7 +260,6 @@ impl FetchPass {
                     .with_records(Some(Bytes::new()));
             }
         };
-        self.observed.push(observed);
         let has_more = fetched.has_more(isolation);
         let is_denied = has_more && fetched.record_set.is_empty();
         // Only the first batch of a response may exceed the size limit.
@@ -266,6 +273,8 @@ impl FetchPass {
         // Waiting adds nothing to a partition that has reached its limit.
         self.is_due |= has_more || fetched.record_set.len() >= partition_bytes_max(requested, left);
         self.bytes += fetched.record_set.len();
+        self.gap_bytes += if observed.is_gap { fetched.record_set.len() } else { 0 };
+        self.observed.push(observed);
         let aborted = fetched.aborted.iter().map(|aborted| {
             AbortedTransaction::default()
                 .with_producer_id(aborted.producer.0.cast_signed().into())
@@ -336,7 +345,8 @@ async fn read(
         isolation: reading.isolation,
         level,
     };
-    let fetched = if left == 0 {
+    let memory_bytes = reading.memory.bytes();
+    let mut fetched = if left == 0 {
         let view = partition.view();
         Fetched {
             record_set: Bytes::new(),
@@ -349,12 +359,15 @@ async fn read(
             is_validated: false,
         }
     } else if wait_policy.is_alone {
-        read_sequentially(reading, &partition, fetch).await?
+        read_sequentially(reading, &partition, &fetch).await?
     } else {
-        read_now(reading, fetch).await?
+        read_now(reading, &fetch).await?
     };
+    let is_gap = !fetched.record_set.is_empty()
+        && partition.view().sealed.is_some()
+        && !gaps::skip(reading, &fetch, &mut fetched, memory_bytes).boxed().await?;
     let observed =
-        ObservedReplica { partition, high_watermark: fetched.high_watermark, was_leader };
+        ObservedReplica { partition, high_watermark: fetched.high_watermark, was_leader, is_gap };
     Ok(Read::Records(epochs, fetched, observed))
 }
 
@@ -362,7 +375,7 @@ async fn read(
 async fn read_sequentially(
     reading: &mut FetchState<'_>,
     partition: &Partition,
-    fetch: Fetch,
+    fetch: &Fetch,
 ) -> Result<Fetched, ResponseError> {
     let ctx = reading.ctx;
     let Fetches { read_ahead, .. } = reading.fetches;
@@ -385,7 +398,7 @@ async fn read_sequentially(
             let (log_start, high_watermark) = (view.log_start, view.high_watermark);
             Fetched { log_start, stable_offset: view.stable_offset, high_watermark, ..found }
         }
-        None => read_now(reading, fetch.clone()).await?,
+        None => read_now(reading, fetch).await?,
     };
     let offset = fetched.next_offset;
     let has_more = fetched.has_more(fetch.isolation) && bytes_max <= limits::KAFKA_AHEAD_BYTES_MAX;
@@ -396,7 +409,7 @@ async fn read_sequentially(
     Ok(fetched)
 }
 
-async fn read_now(reading: &mut FetchState<'_>, fetch: Fetch) -> Result<Fetched, ResponseError> {
+async fn read_now(reading: &mut FetchState<'_>, fetch: &Fetch) -> Result<Fetched, ResponseError> {
     let ctx = reading.ctx;
     let memory = &mut reading.memory;
     let level = fetch.level;
@@ -404,7 +417,8 @@ async fn read_now(reading: &mut FetchState<'_>, fetch: Fetch) -> Result<Fetched,
         // A deposed leader that does not know it yet may lack the latest records. Clients reset
         // their position on this error, so confirm it with a linearizable read.
         Err(ApiError { code: ErrorCode::OffsetOutOfRange, .. }) if level == Level::Committed => {
-            read::fetch(ctx, Ok(Fetch { level: Level::Linearizable, ..fetch }), memory).await
+            read::fetch(ctx, Ok(Fetch { level: Level::Linearizable, ..fetch.clone() }), memory)
+                .await
         }
         other => other,
     };
@@ -415,7 +429,7 @@ async fn read_now(reading: &mut FetchState<'_>, fetch: Fetch) -> Result<Fetched,
 async fn changed(ctx: &RequestContext, observed: &[ObservedReplica], until: Instant) {
     let mut changes = vec![tokio::time::sleep_until(until).boxed()];
     changes.push(ctx.node_ctx.stop.cancelled().boxed());
-    for ObservedReplica { partition, high_watermark, was_leader } in observed {
+    for ObservedReplica { partition, high_watermark, was_leader, .. } in observed {
         changes.push(partition.changed(*high_watermark, *was_leader).boxed());
     }
     drop(select_all(changes).await);

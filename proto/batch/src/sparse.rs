@@ -5,7 +5,7 @@
 
 use bytes::{BufMut as _, Bytes};
 
-use crate::header::{LOG_APPEND_TIME, MAGIC_V2, PRODUCER, TRANSACTIONAL};
+use crate::header::{ATTRIBUTES, LOG_APPEND_TIME, MAGIC_V2, PRODUCER, TRANSACTIONAL};
 use crate::record::{self, Deltas};
 use crate::stored::seal;
 use crate::{
@@ -140,6 +140,24 @@ pub fn retain(
     let mut kept = kept.encode(header.last_offset() + 1)?;
     kept[PRODUCER].copy_from_slice(&batch[PRODUCER]);
     Ok(seal(kept, if header.is_transactional() { TRANSACTIONAL } else { 0 }))
+}
+
+/// Returns `batch` without the offsets after its last record; `None` if it has no valid one.
+#[must_use]
+pub fn without_end_gap(batch: &Bytes) -> Option<Bytes> {
+    let records = crate::records(batch.clone()).ok()?;
+    let delta = records.views().last()?.ok()?.offset - records.header().base_offset;
+    let mut batch = batch.to_vec();
+    (&mut batch[ATTRIBUTES.end..]).put_u32(u32::try_from(delta).ok()?);
+    Some(seal(batch, 0))
+}
+
+/// A commit marker without a producer or leader epoch, which stands in for a removed record.
+#[must_use]
+pub fn gap_marker(offset: u64) -> Bytes {
+    let mut batch = crate::transactional::marker(u64::MAX, u16::MAX, true, -1).to_vec();
+    batch.as_mut_slice().put_u64(offset);
+    batch.into()
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use node_core::limits::BLOCK_RECORDS_MAX;
 
-/// A block ends at this size before compression, or at this number of records. It is one Raft
-/// entry, behind which appends wait, and a read by key loads all of it.
+/// A block ends with the batch that reaches this size before compression, or this many records.
+/// It is one Raft entry, behind which appends wait, and a read by key loads all of it.
 pub const BLOCK_PLAIN_BYTES: usize = 256 << 10;
 pub const BLOCK_RECORDS: usize = BLOCK_RECORDS_MAX / 2;
 
@@ -34,6 +34,9 @@ pub const ERASED_KEYS_MAX: usize = 1_000;
 pub const INTEGRITY_POLL: Duration = Duration::from_millis(50);
 /// Partitions that one node's report names for each topic or erasure.
 pub const REPORTED_PARTITIONS_MAX: usize = 10;
+
+/// How long a Kafka fetch looks for the next record of a partition, behind removed ones.
+pub const KAFKA_GAP_SKIPPED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Topics whose verification a node queues or remembers.
 pub const VERIFICATIONS_MAX: usize = 100;

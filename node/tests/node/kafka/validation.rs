@@ -144,7 +144,7 @@ async fn records_without_a_key_or_out_of_time_are_named_in_the_refusal() {
     let keyless = plain(&[record(1, None), record(1, Some("")), record(1, None)]);
     let refused = client.produce(keyless.clone()).await;
     assert_eq!(record_errors(&refused), (INVALID_RECORD.code(), vec![0, 2]));
-    assert_eq!(append(&node, 0, keyless).await, Ok(()));
+    assert_eq!(append(&node, 0, keyless).await, Err(ErrorCode::InvalidArgument));
 
     let in_microseconds = plain(&[record(1, Some(KEY)), record(1_700_000_000_000_000, Some(KEY))]);
     let refused = client.produce(in_microseconds.clone()).await;
