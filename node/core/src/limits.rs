@@ -203,3 +203,5 @@ pub const ERASURES_OPEN_MAX: usize = 10_000;
 pub const ERASURES_DONE_MAX: usize = 1_000;
 /// Group ids stay below this, because the store keeps blocks under the higher ones.
 pub const GROUP_IDS_MAX: u32 = 1 << 30;
+/// An append of this size before compression, and half as many records, is not split in blocks.
+pub const WHOLE_APPEND_BYTES: usize = 1024 * 1024;

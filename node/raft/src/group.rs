@@ -439,9 +439,11 @@ impl RaftGroup {
         drop(self.raft.trigger().snapshot().await);
     }
 
-    /// Purges the log up to a snapshot that openraft has found at startup, and so has not built.
-    pub async fn purge(&self, index: u64) {
-        drop(self.raft.trigger().purge_log(index).await);
+    /// Purges the log up to the snapshot. openraft omits that for one that it finds at startup, and
+    /// for a purge that a leader has put off before it was deposed.
+    pub async fn purge(&self) {
+        // It ignores an index that it has scheduled already, and lowers this one to the snapshot's.
+        drop(self.raft.trigger().purge_log(u64::MAX).await);
     }
 
     /// Stops this replica's tasks. Its data stays, and nothing more is written to it.

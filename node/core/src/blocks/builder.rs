@@ -7,6 +7,7 @@ use quipu_proof::{Frontier, Hash, Salt, Subtree, leaf};
 
 use super::{Block, BlockIndex, BlockTree, RecordFacts, TreeItem};
 use crate::codec::Writer;
+use crate::limits::WHOLE_APPEND_BYTES;
 
 /// Records are merged into batches of this size, which compress well and fit any fetch.
 const BATCH_PLAIN_BYTES: usize = 32 << 10;
@@ -61,7 +62,10 @@ impl BlockBuilder {
         salt: impl FnOnce() -> Salt,
     ) -> Result<(), BatchError> {
         assert!(record.offset >= self.index.offsets.end, "offset {} is late", record.offset);
-        while !self.batch.push(source, record, BATCH_PLAIN_BYTES) {
+        // The records of one append stay in one batch, so that a fetch gets all or none.
+        let is_continued = source.base_offset < self.index.offsets.end;
+        let bytes_max = if is_continued { 2 * WHOLE_APPEND_BYTES } else { BATCH_PLAIN_BYTES };
+        while !self.batch.push(source, record, bytes_max) {
             // A gap goes to the batch after it, so that a fetch in the gap gets a record.
             let has_records = self.batch.plain_bytes() > 0;
             self.end_batch(if has_records { self.index.offsets.end } else { record.offset })?;

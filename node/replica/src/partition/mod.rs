@@ -222,9 +222,9 @@ impl Partition {
 
     /// Purges the entries before the log start if they are still there, as after a restart.
     pub(crate) async fn resume_purge(&self) {
-        if let Some(index) = self.unpurged() {
+        if self.unpurged().is_some() {
             self.raft.snapshot().await;
-            self.raft.purge(index).await;
+            self.raft.purge().await;
         }
     }
 

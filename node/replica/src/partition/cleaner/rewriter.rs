@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use node_core::blocks::{Block, BlockBuilder, BlockIndex, RecordFacts, Stamp, TreeItem};
+use node_core::limits::{BLOCK_RECORDS_MAX, WHOLE_APPEND_BYTES};
 use node_core::partition::{CleanStep, IndexRecord, PassResult, Sealed};
 use quipu_batch::{BatchHeader, OffsetRecord, Records};
 use quipu_proof::{Frontier, Salt};
@@ -131,7 +132,11 @@ impl Rewriter {
             let facts =
                 self.verdict(&record, RecordFacts { offset, stamp, ..RecordFacts::default() });
             let Some(facts) = facts.filter(|_| offset >= self.offset) else { continue };
-            if self.built_quarters() >= Some(4) {
+            let is_first = self.offset <= header.base_offset;
+            let is_overfull = self.building.as_ref().is_some_and(|(it, _)| {
+                it.record_count() >= BLOCK_RECORDS_MAX || it.plain_bytes() >= 2 * WHOLE_APPEND_BYTES
+            });
+            if is_overfull || (is_first && self.built_quarters() >= Some(4)) {
                 self.end_block()?;
             }
             self.building(None).0.note_source(is_validated);
