@@ -469,7 +469,7 @@ mod tests {
                     retention.bytes, max.batch.bytes, checkpoint.bytes, checkpoint.ms, keys, \
                     cleanup.policy, events, ids, ids.window.ms, partitioner, \
                     message.timestamp.type, message.timestamp.before.max.ms, \
-                    message.timestamp.after.max.ms, ids.scope, latency.p99, event.id.path, \
+                    message.timestamp.after.max.ms, ids.scope, latency.p99, proofs, event.id.path, \
                     event.source.path, event.type.path, event.subject.path, event.time.path, \
                     event.correlation.path, event.cause.path, and Kafka's topic settings";
         assert_eq!(error, text);

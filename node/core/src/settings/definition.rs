@@ -152,7 +152,11 @@ impl Definition {
 
     fn normalized(&self, text: &str) -> Option<String> {
         let number = |least, most| {
-            let with_unit = || self.setting?.parse(text);
+            let alike = match self.name {
+                name if name.ends_with(".ms") => Some(Setting::RetentionMs),
+                name => name.contains(".bytes").then_some(Setting::RetentionBytes),
+            };
+            let with_unit = || self.setting.or(alike)?.parse(text);
             let number = text.parse::<i64>().ok().or_else(with_unit)?;
             ((least..=most).contains(&number) || text == self.default).then(|| number.to_string())
         };
@@ -249,7 +253,8 @@ mod tests {
         for (name, value, expected) in [
             ("segment.ms", " +5 ", Some("5")),
             ("segment.ms", "0", None),
-            ("segment.ms", "1s", None),
+            ("segment.ms", "1s", Some("1000")),
+            ("segment.ms", "1KiB", None),
             ("segment.bytes", "2147483648", None),
             ("retention.ms", "7d", Some("604800000")),
             ("retention.ms", "-2", None),
