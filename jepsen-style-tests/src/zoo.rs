@@ -228,7 +228,7 @@ planted_bugs! {
     MarkersNotResumed: "atomic", ["transactions_are_atomic", "serves_after_healing"],
         Transactions("power-cut-all,crash"), false;
     PurgeBeforeSealed: "removal", ["removals_have_reasons", "serves_after_healing"],
-        Compaction("none"), true;
+        Compaction("none"), false;
     VoterWithoutBlocks: "removal", ["checkpoints_rebuild_replicas", "serves_after_healing"],
         Compaction("crash"), true;
     TombstoneBeforeValue: "removal", ["removals_have_reasons"], Compaction("none"), true;

@@ -13,7 +13,7 @@ use crate::output::{live, note, print, print_json, print_line};
 
 const POLL: Duration = Duration::from_millis(500);
 /// How long a wait stays silent about what is missing.
-const SILENT: Duration = Duration::from_secs(30);
+const SILENT: Duration = Duration::from_secs(10);
 
 pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Result<()> {
     confirm::deletion("the key's events in topic", &args.topic, args.yes)?;
@@ -38,7 +38,7 @@ pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Resul
     bar.finish_and_clear();
     match erasure.done_ms {
         _ if is_json(global) => print_json(&erasure),
-        Some(_) => print_line(&format!("erasure {id}: the events are gone from all nodes")),
+        Some(_) => print_line(&format!("erasure {id}: no node has an event of this key any more")),
         None => {
             let due = time(Some(erasure.due_ms));
             print_line(&format!(

@@ -73,7 +73,7 @@ async fn read(path: &Path) -> anyhow::Result<Proof> {
         let file = tokio::io::BufReader::new(tokio::fs::File::open(path).await?);
         let mut values = JsonValues::new(file, quipu_proto::MESSAGE_BYTES_MAX);
         let value = values.next().await?.context("the file is empty")?;
-        ensure!(values.next().await?.is_none(), "the file has more than one");
+        ensure!(values.next().await?.is_none(), "the file has other text besides one proof");
         Ok(serde_json::from_slice(&value.bytes)?)
     };
     read.await.with_context(|| format!("can't read a proof from {}", path.display()))

@@ -24,9 +24,9 @@ const OFFSETS_AT_ONCE: usize = 32;
 const RETENTION_NOTE: &str = "Retention works in steps: a record past its limit may stay until\n\
     the step it belongs to is over, at most 64 MiB or 10 minutes later.";
 
-/// Replaces [`RETENTION_NOTE`] for `cleanup.policy=compact`, which deletes nothing.
-const COMPACTION_NOTE: &str = "There is no compaction yet: with cleanup.policy=compact this topic\n\
-    keeps all records, whatever its retention.";
+/// Replaces [`RETENTION_NOTE`] for `cleanup.policy=compact`.
+const COMPACTION_NOTE: &str = "With cleanup.policy=compact this topic keeps at least the last\n\
+    record of each key, whatever its retention.";
 
 /// Replaces [`RETENTION_NOTE`] for an empty `cleanup.policy`.
 const NO_CLEANUP_NOTE: &str = "With an empty cleanup.policy this topic keeps all records.";
@@ -303,7 +303,10 @@ mod tests {
         let configs = [("cleanup.policy".to_owned(), "compact".to_owned())].into();
         let compacted = Topic { configs, ..topic.clone() };
         let described = description(&compacted, &[], None);
-        assert!(described.ends_with("keeps all records, whatever its retention.\n"), "{described}");
+        assert!(
+            described.ends_with("record of each key, whatever its retention.\n"),
+            "{described}"
+        );
         let hidden = Topic { configs: BTreeMap::new(), ..topic.clone() };
         assert!(description(&hidden, &[], None).ends_with("describe-configs.\n"));
     }

@@ -105,5 +105,5 @@ fn an_event_that_was_replaced_on_all_disks_fails_against_an_earlier_head() {
     local.succeed(&["append", "t"], "paid 10\nshipped\n");
     local.succeed(&["verify", "t"], "");
     let error = local.fail(&check, "");
-    assert!(error.contains("does NOT hold") && error.contains("size 2"), "{error}");
+    assert!(error.contains("rewritten") && error.contains("size 2"), "{error}");
 }

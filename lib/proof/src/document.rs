@@ -18,6 +18,7 @@ use crate::{Hash, Salt, sha256};
 pub struct Base64<T>(pub T);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Proof {
     pub head: Head,
     pub event: Option<Inclusion>,
@@ -26,6 +27,7 @@ pub struct Proof {
 
 /// The cluster's statement that a partition's first `size` offsets have this root.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Head {
     pub topic: String,
     pub topic_id: String,
@@ -39,6 +41,7 @@ pub struct Head {
 
 /// An event, and the path from its leaf to the head's root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Inclusion {
     pub offset: u64,
     pub timestamp_ms: i64,
@@ -51,6 +54,7 @@ pub struct Inclusion {
 
 /// The path from an earlier head of this `size` to the head's root.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Consistency {
     pub size: u64,
     pub path: Vec<Base64<Hash>>,

@@ -302,7 +302,7 @@ impl ClusterNode {
     }
 
     /// Subscribes to the metadata as applied on this node.
-    pub(crate) fn watch_metadata(&self) -> watch::Receiver<Arc<MetadataState>> {
+    pub fn watch_metadata(&self) -> watch::Receiver<Arc<MetadataState>> {
         self.metadata.clone()
     }
 

@@ -31,7 +31,7 @@ pub enum ProveError {
     Behind { offset: u64 },
     #[error("offset {offset} has no event: it was compacted, erased or aborted, or is a marker")]
     NoEvent { offset: u64 },
-    #[error("it has signed no head of size {size}")]
+    #[error("it had no head of size {size}: the log was rewritten, or the head is of another one")]
     NoHead { size: u64 },
 }
 
@@ -46,8 +46,8 @@ pub(super) struct Replayed {
 }
 
 impl Partition {
-    /// Returns an unsigned head with the proofs. Without an offset, the head covers all records
-    /// that were stable at the call.
+    /// Returns an unsigned head with the proofs. The head covers all records that were stable at
+    /// the call, unless only an event's proof is wanted.
     pub async fn prove(&self, query: ProofQuery) -> Result<Proof, ProveError> {
         let view = self.linearizable_view(query.deadline).await?;
         let PartitionView { log_start, high_watermark, .. } = view;
@@ -55,7 +55,10 @@ impl Partition {
         if let Some(offset) = query.offset.filter(|it| !(log_start..high_watermark).contains(it)) {
             return Err(out_of_range(offset).into());
         }
-        let end = query.offset.map_or(view.stable_offset, |offset| offset + 1);
+        let end = match (query.offset, query.since_size) {
+            (Some(offset), None) => offset + 1,
+            (offset, _) => offset.map_or(0, |offset| offset + 1).max(view.stable_offset),
+        };
         let tree = self.tree_up_to(if end > log_start { end } else { 0 }, query.deadline).await?;
         let (size, root) = (tree.size(), Base64(root_of(tree.hashes())));
         let mut proof =

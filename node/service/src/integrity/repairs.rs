@@ -16,6 +16,7 @@ use node_runtime::limits;
 const EVENTS_AT_ONCE: usize = 500;
 
 pub(crate) async fn store(ctx: &RequestContext, node: &Arc<ClusterNode>) {
+    drop(node.watch_metadata().wait_for(|it| it.level() >= FeatureLevel::BLOCKS).await);
     loop {
         let (findings, metadata) = (node.findings().take().await, node.metadata());
         for findings in findings.chunks(EVENTS_AT_ONCE) {
@@ -29,9 +30,7 @@ pub(crate) async fn store(ctx: &RequestContext, node: &Arc<ClusterNode>) {
                 batch.push(&event).expect("the events are few and small");
             }
             let batch = batch.build(None).expect("it has an event");
-            while metadata.level() >= FeatureLevel::BLOCKS
-                && SystemTopic::Repairs.send(ctx, node, batch.clone()).await.is_none()
-            {
+            while SystemTopic::Repairs.send(ctx, node, batch.clone()).await.is_none() {
                 sleep(limits::CLEANER_INTERVAL).await;
             }
         }

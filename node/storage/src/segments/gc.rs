@@ -145,7 +145,8 @@ impl GarbageCollector {
             return Ok(());
         }
         if self.closed.get(&segment) == Some(&Some(Usage::UNKNOWN)) {
-            return Err(crate::row::damaged(format!("{segment} has a damaged entry")));
+            let advice = "a scrub repairs it; if all replicas are damaged, delete its topic";
+            return Err(StorageError::Damaged { what: format!("an entry in {segment}"), advice });
         }
         self.step(store).map(drop)
     }

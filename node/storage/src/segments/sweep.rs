@@ -27,6 +27,8 @@ pub struct Sweep {
     /// The segments that are left, the next one last.
     segments: Vec<Segment>,
     store_id: u64,
+    /// A segment that can't be rewritten fails the sweep, but only after the others.
+    damage: Option<StorageError>,
     _prevents_recycling: Option<Arc<()>>,
 }
 
@@ -65,7 +67,13 @@ impl Sweep {
                 self.stage = Stage::Reading(Vec::new());
             }
             (_, Some(segment)) if !gc.holds(segment) => self.next_segment(),
-            (Stage::Rewriting, Some(segment)) => gc.evacuate(store, segment)?,
+            (Stage::Rewriting, Some(segment)) => match gc.evacuate(store, segment) {
+                Err(error @ StorageError::Damaged { .. }) => {
+                    self.damage = Some(error);
+                    self.next_segment();
+                }
+                other => other?,
+            },
             (Stage::Reading(bytes), Some(segment)) => {
                 let (start, size) = (u64_of(bytes.len()), store.files.size(segment)?);
                 if start < size {
@@ -84,6 +92,7 @@ impl Sweep {
                 // Creating a file syncs the directory, so no power cut brings a deleted one back.
                 self.roll(store)?;
                 store.rows.drop_deleted()?;
+                self.damage.take().map_or(Ok(()), Err)?;
                 self.finish();
             }
         }

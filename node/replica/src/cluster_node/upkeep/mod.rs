@@ -50,7 +50,9 @@ struct State {
     sweep_failure: Option<String>,
     /// A sweep has met a damaged entry.
     wants_scrub: bool,
-    /// A scrub has repaired entries, whose damaged copies are still in the files.
+    /// The node's repairs up to the end of the last scrub.
+    repaired: u64,
+    /// The damaged copies of some of those are still in the files.
     wants_sweep: bool,
 }
 

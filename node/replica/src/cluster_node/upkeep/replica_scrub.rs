@@ -154,7 +154,11 @@ impl ReplicaScrub<'_> {
     async fn end_step(&self, (permit, began): (Permit, Instant), bytes: usize) {
         drop(permit);
         self.node.metrics().repair.scrubbed_bytes.inc_by(bytes as u64);
-        self.node.update_scrub(self.topic, |scrub| scrub.bytes_done += bytes as u64);
+        self.node.update_scrub(self.topic, |scrub| {
+            scrub.bytes_done += bytes as u64;
+            // The estimate has only the records.
+            scrub.bytes_total = scrub.bytes_total.max(scrub.bytes_done);
+        });
         if self.topic.is_none() {
             let rate = self.node.metadata().settings().scrub_bytes_per_second();
             sleep_until(began + Duration::from_secs_f64(bytes as f64 / rate as f64)).await;

@@ -67,7 +67,6 @@ impl ClusterNode {
         let partitions = replicas.iter().filter_map(|it| self.registry.partition(it.group));
         let bytes_total = partitions.map(|partition| partition.view().bytes_kept).sum();
         self.update_scrub(&topic, |it| *it = v1::Scrub { bytes_total, ..v1::Scrub::default() });
-        let repaired_before = self.findings().repaired().0;
         for replica in replicas {
             if topic.is_none() {
                 self.store_upkeep(|stored| stored.scrub_group = replica.group.0);
@@ -82,8 +81,9 @@ impl ClusterNode {
                 );
             });
         }
-        self.upkeep.state.lock().wants_sweep |= self.findings().repaired().0 > repaired_before;
         self.update_scrub(&topic, |it| it.done = true);
+        let (state, (repaired, _)) = (&mut *self.upkeep.state.lock(), self.findings().repaired());
+        state.wants_sweep |= std::mem::replace(&mut state.repaired, repaired) < repaired;
     }
 
     /// Returns why the replica is not known to be intact.
