@@ -50,7 +50,6 @@ export function Overview() {
       </section>
       <TrafficPlots />
       <LatencyTargets />
-      <Integrity />
       <section>
         <h2>Nodes</h2>
         <Loaded of={cluster}>
@@ -62,6 +61,7 @@ export function Overview() {
           )}
         </Loaded>
       </section>
+      <Integrity />
     </>
   );
 }
