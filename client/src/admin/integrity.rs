@@ -51,7 +51,7 @@ impl Admin {
     /// Returns a signed head with the requested proofs, as the JSON that `quipu proof check` reads.
     ///
     /// # Errors
-    /// `NOT_SUPPORTED` unless the topic has `proofs=on`.
+    /// `INVALID_ARGUMENT` unless the topic has `proofs=on`.
     pub async fn prove(&self, request: &v1::ProveRequest) -> Result<String, AdminError> {
         let target = Target::Leader(request.topic.clone(), request.partition);
         let proved = self.call(target, Idempotency::Idempotent, |mut admin| async move {

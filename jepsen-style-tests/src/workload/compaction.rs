@@ -217,7 +217,8 @@ impl CompactionWorkload {
                     proof.check(earlier).err().map(|error| error.to_string())
                 }
                 Err(error) => {
-                    let is_refused = error.code() == Code::Server(ErrorCode::InvalidArgument);
+                    let is_refused = error.code() == Code::Server(ErrorCode::InvalidArgument)
+                        && !error.to_string().contains("has no proofs");
                     (is_refused && offset.is_none()).then(|| error.to_string())
                 }
             };

@@ -91,7 +91,7 @@ pub async fn prove(
     if !record.config.has_proofs() {
         let advice =
             format!("topic {topic} has no proofs; run `quipu topic set {topic} proofs=on`");
-        return Err(ApiError::new(ErrorCode::NotSupported, advice));
+        return Err(ApiError::new(ErrorCode::InvalidArgument, advice));
     }
     let partition = route::leader_partition(&node, &name, deadline).await?;
     if !partition.leads() || !record.partitions.contains(&partition.group()) {
