@@ -32,6 +32,11 @@ const COPY_BYTES_MAX: usize = 1 << 20;
 /// step then copies as much as one group commit.
 const BEHIND_SEGMENTS: u64 = 4;
 
+/// A store that has freed this many segments, and more than it has, shrinks after this many idle
+/// steps without a sync: it closes the newest segment, and collects without the slack of one.
+const SHRINK_AFTER_SEGMENTS: usize = 8;
+const SHRINK_AFTER_STEPS: u32 = 12;
+
 /// The number of closed segments that stay in the page cache. Older ones are evicted, because
 /// reusing pages costs far less than allocating new ones, above all in a virtual machine.
 const CACHED_SEGMENTS: u64 = 2;
@@ -80,6 +85,10 @@ pub(super) struct GarbageCollector {
     synced_when_idle: u64,
     /// The newest synced frame when the marker was last synced.
     synced_in_marker: u64,
+    /// Idle steps since the last sync.
+    quiet_steps: u32,
+    freed_since_shrinking: usize,
+    is_shrinking: bool,
     is_reviewing: bool,
     pub(super) outcome: GcOutcome,
 }
@@ -114,15 +123,14 @@ impl GarbageCollector {
         ];
         let worked = stages.into_iter().collect::<Result<Vec<bool>, _>>()?.contains(&true);
         let slack = if is_short { 0 } else { store.options.segment_bytes };
+        let wasteful = self.most_wasteful(if self.is_shrinking { 0 } else { slack });
         // A copy that runs out of space would stop the node.
-        let Some((segment, _)) =
-            self.most_wasteful(slack).filter(|(_, usage)| usage.live < left / 2)
-        else {
+        let Some((segment, _)) = wasteful.filter(|(_, usage)| usage.live < left / 2) else {
             if worked {
                 return Ok(Step::Worked);
             }
             self.sync_marker_if_quiet(store, progress.synced);
-            return Ok(Step::Idle);
+            return if is_short { Ok(Step::Idle) } else { self.shrink_if_due(store) };
         };
         let is_behind = self.most_wasteful(slack * BEHIND_SEGMENTS).is_some();
         let bytes_max = if is_behind { GROUP_COMMIT_BYTES_MAX } else { COPY_BYTES_MAX };
@@ -163,11 +171,25 @@ impl GarbageCollector {
     /// Syncs the marker if the log was not synced since the last idle step. In a quiet store no
     /// later frame proves the last sync; a busy store is spared the second sync.
     fn sync_marker_if_quiet(&mut self, store: &Store, synced: u64) {
-        if synced == self.synced_when_idle && synced != self.synced_in_marker {
+        let is_quiet = synced == self.synced_when_idle;
+        self.quiet_steps = if is_quiet { self.quiet_steps.saturating_add(1) } else { 0 };
+        if is_quiet && synced != self.synced_in_marker {
             store.files.sync_marker();
             self.synced_in_marker = synced;
         }
         self.synced_when_idle = synced;
+    }
+
+    fn shrink_if_due(&mut self, store: &Store) -> Result<Step, StorageError> {
+        self.is_shrinking = self.quiet_steps >= SHRINK_AFTER_STEPS
+            && self.freed_since_shrinking >= SHRINK_AFTER_SEGMENTS.max(self.closed.len());
+        if self.is_shrinking
+            && let Some(writer) = &mut *store.writer()
+        {
+            self.freed_since_shrinking = 0;
+            return writer.roll_to(store, writer.end().segment.next()).map(|()| Step::Worked);
+        }
+        Ok(Step::Idle)
     }
 
     fn track_closed_segments(
@@ -253,6 +275,7 @@ impl GarbageCollector {
             }
             store.spare.lock().push(segment);
             self.outcome.freed += 1;
+            self.freed_since_shrinking += 1;
         }
         Ok(true)
     }

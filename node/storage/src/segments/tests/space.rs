@@ -123,3 +123,26 @@ fn a_read_follows_an_entry_that_is_moved_away_under_it() {
     assert!(!disk.files.list().unwrap().contains(&Segment(1)));
     assert_eq!(read, Ok(vec![(key(1, 0), entry(1, 0))]));
 }
+
+#[test]
+fn a_quiet_store_that_has_freed_much_shrinks_once_to_its_live_entries() {
+    let (disk, engine) = begin(OPTIONS);
+    let rest = || (0..30).for_each(|_| engine.collect_garbage().unwrap());
+    append(&engine, 1, 0..400);
+    for index in 0..2 {
+        append(&engine, 2, index..index + 1);
+        append(&engine, 3, 13 * index..13 * (index + 1));
+    }
+    delete(&engine, keys::log(GroupId(1)));
+    delete(&engine, keys::log(GroupId(3)));
+    rest();
+    assert_eq!(disk.files.list().unwrap().len(), 3, "the newest and two spare ones");
+    let end = engine.store.writer().as_ref().unwrap().end().position;
+    assert!(end < doublewrite::FRAMES_START + 3 * u64_of(ENTRY_BYTES), "{end}");
+
+    let shrunk = engine.gc_outcome();
+    delete(&engine, keys::log_entries(GroupId(2), 0, 1));
+    rest();
+    assert_eq!(engine.gc_outcome(), shrunk);
+    assert_log(&engine, 2, 1..2);
+}

@@ -76,3 +76,13 @@ fn no_segment_table_or_blob_file_keeps_a_deleted_record() {
     assert_log(&engine, KEPT, 0..101);
     assert_log(&engine, 2_000, 0..3);
 }
+
+#[test]
+fn a_damaged_entry_fails_a_sweep_after_the_other_segments() {
+    let (disk, engine) = begin(options());
+    append(&engine, 2_000, 0..50);
+    fill(&engine);
+    assert!(disk.damage(&key(2_000, 0), Damage::FlipBit { bit: 3 }));
+    assert!(sweep(&engine).unwrap_err().is_damage());
+    assert!(!disk.files.contains(MARK));
+}
