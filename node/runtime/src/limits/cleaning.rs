@@ -9,7 +9,7 @@ use node_core::limits::BLOCK_RECORDS_MAX;
 pub const BLOCK_PLAIN_BYTES: usize = 256 << 10;
 pub const BLOCK_RECORDS: usize = BLOCK_RECORDS_MAX / 2;
 
-/// The keys that one pass compacts. Their map takes 71 MB, and half as much again while it grows.
+/// The keys that one pass compacts. Their map takes 72 MB.
 pub const COMPACTED_KEYS_MAX: usize = 3_600_000;
 
 /// How often the cleaner, the scrubber and the erasures look for work.

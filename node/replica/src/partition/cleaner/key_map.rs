@@ -1,9 +1,10 @@
 //! The newest offset of each key among the records that a pass compacts.
 
-use std::collections::HashMap;
+use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
+use memmap2::MmapMut;
 use node_core::zoo::{self, Bug};
 use quipu_batch::BatchError;
 
@@ -11,23 +12,37 @@ use node_runtime::env::random_bytes;
 use node_runtime::limits;
 
 /// The start of a salted SHA-256. No client can craft a collision, which would delete a value.
-type Digest = [u8; 12];
+type Digest = [u8; DIGEST_BYTES];
+const DIGEST_BYTES: usize = 12;
+
+/// A digest, and the end of its key's newest record from the map's first offset; 0 if it is free.
+type Slot = [u8; 16];
 
 pub(super) struct KeyMap {
     salt: [u8; 16],
     /// The offsets that were added.
     pub(super) offsets: Range<u64>,
-    /// Relative to the first of those. The map's order is never used.
-    newest: HashMap<Digest, u32>,
+    /// Slots with linear probing, of which a fifth stay free. The allocator would keep a table's
+    /// memory on each thread that has made one.
+    table: MmapMut,
+    keys_left: usize,
     /// The end of each part that was added, and whether a record in it stays.
     parts: Vec<(u64, bool)>,
     pub(super) is_full: bool,
 }
 
 impl KeyMap {
-    pub(super) fn new(start: u64) -> Self {
-        let (newest, parts) = Default::default();
-        Self { salt: random_bytes(), offsets: start..start, newest, parts, is_full: false }
+    /// Makes room for the keys of that many records.
+    pub(super) fn new(start: u64, records: u64) -> io::Result<Self> {
+        let keys = usize::try_from(records).unwrap_or(usize::MAX).min(limits::COMPACTED_KEYS_MAX);
+        Ok(Self {
+            salt: random_bytes(),
+            offsets: start..start,
+            table: MmapMut::map_anon((keys + keys / 4 + 1) * size_of::<Slot>())?,
+            keys_left: keys,
+            parts: Vec::new(),
+            is_full: false,
+        })
     }
 
     /// Adds the next batches, up to `end` or until the map is full.
@@ -41,14 +56,9 @@ impl KeyMap {
                 if is_ignored || !(self.offsets.end..end).contains(&view.offset) {
                     continue;
                 }
-                let relative = u32::try_from(view.offset - self.offsets.start).ok();
-                match (
-                    relative.filter(|_| self.newest.len() < limits::COMPACTED_KEYS_MAX),
-                    view.key,
-                ) {
-                    (Some(relative), Some(key)) => {
-                        _ = self.newest.insert(self.digest(key), relative)
-                    }
+                let relative = u32::try_from(view.offset + 1 - self.offsets.start).ok();
+                match (relative.filter(|_| self.keys_left > 0), view.key) {
+                    (Some(relative), Some(key)) => self.insert(key, relative),
                     (Some(_), None) => has_keyless = true,
                     (None, _) => {
                         (self.offsets.end, self.is_full) = (view.offset, true);
@@ -64,8 +74,8 @@ impl KeyMap {
 
     /// Finds the parts in which a record stays. Call it AFTER the last `add`.
     pub(super) fn finish(&mut self) {
-        for relative in self.newest.values() {
-            let part = self.part_of(self.offsets.start + u64::from(*relative));
+        for relative in self.table.as_chunks().0.iter().filter_map(relative_offset) {
+            let part = self.part_of(self.offsets.start + relative);
             self.parts[part].1 = true;
         }
     }
@@ -77,9 +87,30 @@ impl KeyMap {
     }
 
     pub(super) fn supersedes(&self, key: &[u8], offset: u64) -> bool {
-        let newest = || self.newest.get(&self.digest(key));
+        let newest = || self.find(&self.digest(key)).1;
         offset < self.offsets.end
-            && newest().is_some_and(|relative| offset < self.offsets.start + u64::from(*relative))
+            && newest().is_some_and(|relative| offset < self.offsets.start + relative)
+    }
+
+    fn insert(&mut self, key: &[u8], relative_end: u32) {
+        let digest = self.digest(key);
+        let (index, found) = self.find(&digest);
+        self.keys_left -= usize::from(found.is_none());
+        let slot: &mut Slot = &mut self.table.as_chunks_mut().0[index];
+        slot[..DIGEST_BYTES].copy_from_slice(&digest);
+        slot[DIGEST_BYTES..].copy_from_slice(&relative_end.to_le_bytes());
+    }
+
+    /// The index of the digest's slot with its relative offset, or else that of a free slot.
+    fn find(&self, digest: &Digest) -> (usize, Option<u64>) {
+        let slots: &[Slot] = self.table.as_chunks().0;
+        let hash = usize::from_le_bytes(*digest.first_chunk().expect("a digest is longer"));
+        let first = hash % slots.len();
+        (first..slots.len())
+            .chain(0..first)
+            .map(|index| (index, relative_offset(&slots[index])))
+            .find(|(index, found)| found.is_none() || slots[*index].starts_with(digest))
+            .expect("a slot is free")
     }
 
     fn part_of(&self, offset: u64) -> usize {
@@ -88,5 +119,32 @@ impl KeyMap {
 
     fn digest(&self, key: &[u8]) -> Digest {
         *quipu_proof::sha256(&[&self.salt, key]).first_chunk().expect("a hash has 32 bytes")
+    }
+}
+
+fn relative_offset(&[.., a, b, c, d]: &Slot) -> Option<u64> {
+    u64::from(u32::from_le_bytes([a, b, c, d])).checked_sub(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_table_has_the_newest_offset_of_each_key_and_no_other_key() {
+        node_runtime::env::seed_this_thread(1);
+        for keys in 0..100_u32 {
+            let mut map = KeyMap::new(7, keys.into()).unwrap();
+            map.offsets.end += 2 * u64::from(keys);
+            (0..2 * keys).for_each(|at| map.insert(&(at % keys).to_le_bytes(), at + 1));
+            assert_eq!(map.keys_left, 0);
+            for at in 0..2 * keys {
+                assert_eq!(
+                    map.supersedes(&(at % keys).to_le_bytes(), 7 + u64::from(at)),
+                    at < keys
+                );
+            }
+            assert!(!map.supersedes(b"other", 0));
+        }
     }
 }

@@ -55,6 +55,8 @@ pub enum CleanError {
     Transfer,
     #[error("a replica's disk has no room for a copy of the records that stay")]
     NoSpace,
+    #[error("the leader has no memory for a map of the keys")]
+    NoMemory,
 }
 
 /// What a replica remembers between passes.

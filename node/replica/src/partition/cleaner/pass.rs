@@ -44,8 +44,11 @@ pub(super) async fn run(
     let reader = BatchReader { disk: WorkClass::Upkeep, ..partition.reader.clone() };
     let mut pass = Pass { partition: partition.clone(), reader, term, generation };
     let mut result = PassResult { was_full, has_pointers: false, ..sealed.last_pass };
-    let mut map = KeyMap::new(result.compacted_end.max(sealed.log_start));
-    if let Some(compaction) = policy.compaction.filter(|_| was_full) {
+    let compaction = policy.compaction.filter(|_| was_full);
+    let start = result.compacted_end.max(sealed.log_start);
+    let records = compaction.map_or(0, |_| checkpoint.next_offset.saturating_sub(start));
+    let mut map = KeyMap::new(start, records).map_err(|_| CleanError::NoMemory)?;
+    if let Some(compaction) = compaction {
         let end = partition.compactable_end(&view, compaction).await?;
         map = pass.map_keys(map, end.min(checkpoint.next_offset)).await?;
         result.compacted_end = map.offsets.end;
@@ -111,10 +114,9 @@ impl Pass {
     async fn map_keys(&self, mut map: KeyMap, end: u64) -> Result<KeyMap, CleanError> {
         while map.offsets.end < end && !map.is_full {
             self.check_term()?;
-            let _permit = self.partition.admit(Work::Clean, limits::SCANNED_BYTES_AT_ONCE).await;
+            let _permit = self.partition.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
             let offset = map.offsets.end;
-            let mut batches =
-                self.reader.read(offset, end, limits::SCANNED_BYTES_AT_ONCE).await?.bytes;
+            let mut batches = self.reader.read(offset, end, limits::BLOCK_PLAIN_BYTES).await?.bytes;
             if batches.is_empty() {
                 return Err(missing(offset).into());
             }

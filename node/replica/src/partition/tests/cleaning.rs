@@ -317,3 +317,16 @@ async fn a_pass_is_due_by_size_ratio_and_lag_and_retention_drops_its_blocks() {
     }
     assert_eq!(partition.view().bytes_kept, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_fetch_from_blocks_ends_between_appends_unless_one_is_huge() {
+    let mut cleaned = Cleaned::start(TopicConfig::default()).await;
+    for (count, bytes) in [(300, 1_000), (300, 1_000), (9_000, 1)] {
+        cleaned.fixture.append(&[Batch::of(vec![event(0, bytes); count])]).await;
+    }
+    let partition = &cleaned.fixture.partition;
+    partition.clean(PassKind::Seal, &cleaned.policy(None)).await.unwrap();
+    for (offset, end) in [(0, 300), (300, 600), (600, 600 + 8_192)] {
+        assert_eq!(partition.fetch(query(offset, 1)).await.unwrap().next_offset, end);
+    }
+}
