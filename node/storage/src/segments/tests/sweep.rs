@@ -1,6 +1,7 @@
 //! A sweep leaves no deleted record in any file, and loses no live one.
 
 use super::*;
+use crate::memory::Damage;
 
 const KEPT: u32 = 1_000;
 const ERASED: u32 = 1_001;
@@ -83,6 +84,6 @@ fn a_damaged_entry_fails_a_sweep_after_the_other_segments() {
     append(&engine, 2_000, 0..50);
     fill(&engine);
     assert!(disk.damage(&key(2_000, 0), Damage::FlipBit { bit: 3 }));
-    assert!(sweep(&engine).unwrap_err().is_damage());
+    assert!(is_damaged(&sweep(&engine)));
     assert!(!disk.files.contains(MARK));
 }
