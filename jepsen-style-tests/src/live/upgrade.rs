@@ -10,6 +10,7 @@
 
 mod keys;
 mod kills;
+mod removal;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -23,6 +24,7 @@ use node_core::features::SUPPORTED;
 use quipu_client::{Client, ClientConfig, NewTopic};
 
 use self::keys::KeyedTopic;
+use self::removal::OldRecords;
 use crate::live::NODES;
 use crate::live::final_reads::read_final_logs_of;
 use crate::live::harness::{Harness, Report};
@@ -152,6 +154,7 @@ impl Upgrade {
             "plan: {first} of {NODES} nodes forward, a pause, rollback, all forward, finalize{}",
             if self.kill { "; a node is killed at every step" } else { "" }
         ));
+        let old_records = OldRecords::append(client).await?;
         let mut keyed = KeyedTopic::create(client).await?;
         let mut check_keys = async |when: &str| {
             keyed.check(when).await.map(|line| operator.harness.print_line(line))
@@ -176,6 +179,7 @@ impl Upgrade {
         check_keys("after the rollback").await?;
         self.order(operator, &run).await?;
         check_keys("after the upgrade").await?;
+        old_records.check_before_finalizing().await?;
         operator.quipu(&["cluster", "features"]).await?;
         if self.kill {
             kills::all_while_finalizing(operator).await?;
@@ -183,6 +187,7 @@ impl Upgrade {
         self.order(operator, &["upgrade", "finalize"]).await?;
         check_keys("after finalizing").await?;
         check_keys("at the new level").await?;
+        old_records.erase_and_compact(operator).await?;
         if operator.quipu(&["upgrade", "rollback", "--soak", "0", "--patience", "1"]).await.is_ok()
         {
             misses.push("nodes were taken back after the level was finalized".to_owned());

@@ -24,12 +24,7 @@ pub(super) struct KeyedTopic<'a> {
 
 impl<'a> KeyedTopic<'a> {
     pub(super) async fn create(client: &'a Client) -> anyhow::Result<Self> {
-        // Release 0.1 may not know this call.
-        let level = client.admin().describe_features().await.map(|features| features.level);
-        let level = match level {
-            Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => 1,
-            level => level?,
-        };
+        let level = level(client).await?;
         let has_keys = level >= u32::from(FeatureLevel::KEY_INDEX.0);
         let has_ids = level >= u32::from(FeatureLevel::EVENTS.0);
         let mut topic = NewTopic { replication_factor: 3, ..NewTopic::new(TOPIC, 1) };
@@ -63,11 +58,11 @@ impl<'a> KeyedTopic<'a> {
         };
         if self.has_ids && self.version > 0 {
             let repeated = (1..=self.version).map(event).collect();
-            self.client.append(TOPIC, 0, repeated, self.options().await?).await?;
+            self.client.append(TOPIC, 0, repeated, retried(self.client).await?).await?;
         }
         let next = self.version + 1;
         let expect_versions = vec![KeyVersion::new(key.to_owned(), self.version)];
-        let options = AppendOptions { expect_versions, ..self.options().await? };
+        let options = AppendOptions { expect_versions, ..retried(self.client).await? };
         if !self.append_atomically(key, event(next)).await? {
             self.client.append(TOPIC, 0, vec![event(next)], options).await?;
         }
@@ -98,12 +93,17 @@ impl<'a> KeyedTopic<'a> {
             other => anyhow::bail!("an atomic append at level {level}: {other:?}"),
         }
     }
+}
 
-    /// An identity lets the client retry the append while a node restarts.
-    async fn options(&self) -> anyhow::Result<AppendOptions> {
-        Ok(AppendOptions {
-            identity: Some(self.client.new_producer().await?),
-            ..Default::default()
-        })
+pub(super) async fn level(client: &Client) -> anyhow::Result<u32> {
+    match client.admin().describe_features().await {
+        // Release 0.1 may not know this call.
+        Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => Ok(1),
+        features => Ok(features?.level),
     }
+}
+
+/// An identity lets the client retry an append while a node restarts.
+pub(super) async fn retried(client: &Client) -> anyhow::Result<AppendOptions> {
+    Ok(AppendOptions { identity: Some(client.new_producer().await?), ..Default::default() })
 }
