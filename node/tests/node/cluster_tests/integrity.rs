@@ -9,7 +9,6 @@ use quipu_proof::{Proof, ProofError};
 use super::*;
 
 const GROUP: GroupId = GroupId::PARTITION_FIRST;
-const TABLE: keys::BlockTable = keys::BlockTable { group: GROUP, is_second: false };
 
 struct Cluster {
     disks: [Arc<MemoryEngine>; 3],
@@ -49,7 +48,8 @@ impl Cluster {
             leader(&self.nodes, "t", 0).await.admin().prove(request.clone()).await.ok()
         });
         let proof = serde_json::from_str(&proved.await.into_inner().json).unwrap();
-        let is_done = |it: &Sealed| (1..it.purge_index).contains(&it.generation);
+        let is_done =
+            |it: &Sealed| it.offsets.end >= 2 && (1..it.purge_index).contains(&it.generation);
         for disk in &self.disks {
             until("the passes", async || sealed(disk).filter(is_done)).await;
         }
@@ -68,10 +68,17 @@ fn sealed(disk: &MemoryEngine) -> Option<Sealed> {
     Sealed::decode(row::get(disk, &keys::sealed(GROUP)).ok()??.slice(1..)).ok()
 }
 
+/// A replica that opened too late for the first pass has got its blocks by a snapshot.
+fn table(disk: &MemoryEngine) -> keys::BlockTable {
+    let state = row::get(disk, &keys::sealed(GROUP)).unwrap().unwrap();
+    keys::BlockTable { group: GROUP, is_second: state[0] == 1 }
+}
+
 /// Changes the last record, and every checksum and hash that depends on it.
 fn forge(disk: &MemoryEngine) {
-    let index = BlockIndex::decode(row::get(disk, &TABLE.index(1)).unwrap().unwrap()).unwrap();
-    let block = Block::new(index, disk.get(Space::Log, &TABLE.data(1)).unwrap().unwrap()).unwrap();
+    let table = table(disk);
+    let index = BlockIndex::decode(row::get(disk, &table.index(1)).unwrap().unwrap()).unwrap();
+    let block = Block::new(index, disk.get(Space::Log, &table.data(1)).unwrap().unwrap()).unwrap();
     let tree = block.tree().unwrap().unwrap();
     let mut builder = BlockBuilder::new(0, false, Some(tree.before));
     let mut items = block.index.records.iter().zip(tree.items);
@@ -86,10 +93,10 @@ fn forge(disk: &MemoryEngine) {
         }
     }
     let ((block, frontier), mut rows) = (builder.finish(2, true).unwrap(), WriteBatch::new());
-    row::put(&mut rows, TABLE.index(1), &block.index.encode());
-    rows.put(Space::Log, TABLE.data(1), block.data);
+    row::put(&mut rows, table.index(1), &block.index.encode());
+    rows.put(Space::Log, table.data(1), block.data);
     let state = Sealed { frontier, ..sealed(disk).unwrap() }.encode();
-    row::put(&mut rows, keys::sealed(GROUP), &[&[0], &state[..]].concat());
+    row::put(&mut rows, keys::sealed(GROUP), &[&[table.is_second.into()], &state[..]].concat());
     disk.write(rows, Durability::Synced).unwrap();
 }
 
@@ -120,7 +127,7 @@ async fn a_scrub_repairs_a_block_and_an_altered_entry_and_replaces_a_replica_wit
     let index = partition.entry_at(offset).await.unwrap();
     until("its sync", async || partition.raft().log().settled().contains(&index).then_some(()))
         .await;
-    let damaged = [TABLE.data(1), keys::log_entry(GROUP, index)];
+    let damaged = [table(disk).data(1), keys::log_entry(GROUP, index)];
     let stored = || damaged.each_ref().map(|key| disk.get(Space::Log, key).ok().flatten());
     let (intact, mut rows) = (stored(), WriteBatch::new());
     let mut altered = entry::decode(GROUP, index, intact[1].clone().unwrap()).unwrap();
