@@ -47,6 +47,7 @@ use self::reclaim::Reclaimer;
 use self::torn::{LogEnd, SyncMarker};
 use self::wal_archive::ArchiveCleaner;
 use super::error::{ADVICE_STORE, io_error};
+use super::keys::{self, KeyKind};
 use super::{
     Durability, Engine, KeyRange, KeyValue, Rows, ScanLimit, Space, StorageError, Write, WriteBatch,
 };
@@ -337,6 +338,9 @@ impl Store {
         let mut options = ReadOptions::default();
         options.set_iterate_lower_bound(range.start.as_ref());
         options.set_iterate_upper_bound(range.end.as_ref());
+        // Each pass of the cleaner reads all block indexes, and would evict the rest of the cache.
+        let kind = keys::parse_state(&range.start).map(|key| key.kind);
+        options.fill_cache((space, kind) != (Space::State, Some(KeyKind::BlockIndex)));
         self.db.raw_iterator_cf_opt(self.family(space), options)
     }
 
