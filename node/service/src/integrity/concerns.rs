@@ -59,7 +59,7 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
             matches!(error, CleanError::Batch(_) | CleanError::NoSpace | CleanError::NoMemory);
         lasts.then(|| format!("{} ({error})", group_name(&metadata, replica.raft().group())))
     });
-    let advice = "free disk space, or trim the partition past a malformed batch";
+    let advice = "free disk space or memory, or trim the partition past a malformed batch";
     add("cleaner_failed", "partitions that can't be cleaned", stuck.collect(), advice);
 
     let old = metadata
