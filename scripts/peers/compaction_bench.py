@@ -46,6 +46,8 @@ STEP_RECORDS = 1_000_000
 SPARE_BYTES_MAX = 2 * 66 * 2**20
 # A little more than the default of `scrub.bytes.per.second`.
 SCRUBBED_RECORDS_PER_S = 25_000
+# The latency target, as a multiple of the p99 alone.
+TARGET_FACTOR = 1.5
 
 # A server that has read or written less than this is idle.
 IDLE_BYTES_MAX = 1_000_000
@@ -58,7 +60,7 @@ PASS = re.compile(r"compacted_end: (\d+).*copied_bytes: (\d+)")
 
 
 def main() -> int:
-    parts = {part.__name__: part for part in (disk, speed, kafka, latency, memory)}
+    parts = {part.__name__: part for part in (disk, speed, kafka, latency, target, memory)}
     parser = argparse.ArgumentParser(prog="bench-compaction", description=__doc__.split("\n")[0])
     add = parser.add_argument
     add("binaries", type=Path, help="the folder of quipud and quipu")
@@ -271,7 +273,7 @@ def compact_on_kafka(plan: Plan, servers: Servers, tools: Tools, topic: str) -> 
     return seconds
 
 
-def latency(plan: Plan) -> None:
+def latency(plan: Plan, has_target: bool = False) -> None:
     with plan.cluster() as (cluster, tools), tools.for_topic("small", SMALL_BYTES) as small:
         update(tools, range(plan.dirty_records), plan.keys)
         cluster.create("small")
@@ -286,6 +288,10 @@ def latency(plan: Plan) -> None:
 
         alone = p99_ms(time.monotonic() + max(plan.seconds, WARMUP_SECONDS_MIN), plan.seconds)
         row(f"p99 of {SMALL_PACE} appends/s to another topic of that leader", f"{alone:.1f} ms")
+        if has_target:
+            setting = f"latency.p99={max(1, int(TARGET_FACTOR * alone))}ms"
+            cluster.quipu("topic", "set", "small", setting)
+            row("that topic gets a target", setting)
 
         began = begin_compaction(cluster.servers, tools)
         passed, purged = cluster.compacted(plan.dirty_records), cluster.purged(plan.dirty_records)
@@ -293,6 +299,8 @@ def latency(plan: Plan) -> None:
         for what, end in ("while it compacts", passed), ("and then frees the files", freed):
             ms = p99_ms(began, end - began)
             row(f"{what}, {end - began:.1f} s", f"{ms:.1f} ms, {ms / alone:.2f} times")
+        if has_target:
+            return
 
         time.sleep(SETTLE_SECONDS)
         cluster.quipu("cluster", "set", "scrub.interval.ms=1000")
@@ -300,6 +308,10 @@ def latency(plan: Plan) -> None:
         ms = p99_ms(began, plan.seconds)
         pace = cluster.scrubbed_bytes() / (time.monotonic() - began)
         row(f"while each node scrubs {mb(pace)}/s", f"{ms:.1f} ms, {ms / alone:.2f} times")
+
+
+def target(plan: Plan) -> None:
+    latency(plan, has_target=True)
 
 
 def memory(plan: Plan) -> None:
