@@ -143,6 +143,11 @@ impl LogWriter {
         self.handle.shared.queue().bulk_bytes_max = bytes;
     }
 
+    /// Whether [`limit_bulk`](Self::limit_bulk) has set a limit.
+    pub fn limits_bulk(&self) -> bool {
+        self.handle.shared.queue().bulk_bytes_max.is_some()
+    }
+
     /// Applies back-pressure: waits until the queue is below [`WRITER_QUEUE_BYTES_MAX`]. Fails if
     /// the writer has stopped.
     pub async fn wait_for_capacity(&self) -> Result<(), StorageError> {

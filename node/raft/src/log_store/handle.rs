@@ -41,7 +41,9 @@ impl RaftLogReader<Types> for LogStore {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.0.read(start, end, limits::REPLICATE_BYTES_MAX).await
+        let yields = start < self.0.cached_range().start && self.0.writer.limits_bulk();
+        let bytes = if yields { limits::RECOVERY_BYTES_MAX } else { limits::REPLICATE_BYTES_MAX };
+        self.0.read(start, end, bytes).await
     }
 
     async fn entries_stream<RB>(

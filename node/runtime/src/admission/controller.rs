@@ -35,6 +35,8 @@ pub(super) struct Usage {
     busiest: f64,
     /// Of all appends, also those with a target.
     appends: f64,
+    /// The part of that which recovery pays again: it sends many appends in one request.
+    pub(super) appended_bytes: f64,
     recovery: f64,
 }
 
@@ -67,6 +69,11 @@ impl Usage {
         }
     }
 
+    /// The share by which recovery is faster than the appends.
+    fn catching_up(self) -> f64 {
+        self.recovery - self.appended_bytes
+    }
+
     /// The number of flows, in which a light one counts little.
     fn flows(self) -> f64 {
         (self.bulk / self.busiest).max(1.0)
@@ -92,11 +99,11 @@ impl Controller {
     pub(super) fn can_yield(&self, usage: Usage) -> bool {
         let limit = self.share.filter(|_| !self.observes).unwrap_or(f64::INFINITY);
         let bulk = usage.bulk.min(limit * usage.flows()) / limits::BULK_SHARE_MIN;
-        bulk.max((usage.recovery - usage.appends).min(limit) / limits::RECOVERY_SHARE_MIN) > 1.5
+        bulk.max(usage.catching_up().min(limit) / limits::RECOVERY_SHARE_MIN) > 1.5
     }
 
     pub(super) fn update(&mut self, cluster: LoadSignal, usage: Usage) {
-        let used = usage.busiest.max(usage.recovery - usage.appends);
+        let used = usage.busiest.max(usage.catching_up());
         // A limit far above what is used would take long to bite.
         let most = (2.0 * used).max(4.0 * limits::BULK_SHARE_MIN);
         // Start again when the target was raised, or found unreachable.
@@ -147,7 +154,8 @@ impl Controller {
             _ if has_target => (None, Some(queue_max)),
             // A replica catches up only if it gets its entries faster than they are appended.
             Work::Recovery => {
-                let share = |share: f64| share.max(limits::RECOVERY_SHARE_MIN) + self.usage.appends;
+                let share =
+                    |share: f64| share.max(limits::RECOVERY_SHARE_MIN) + self.usage.appended_bytes;
                 let are_appends_light = self.usage.appends < limits::LIGHT_APPENDS_SHARE_MAX;
                 (self.share.map(share), are_appends_light.then_some(queue))
             }

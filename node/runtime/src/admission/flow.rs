@@ -47,6 +47,8 @@ pub(super) struct FlowState {
     pub(super) active_at: Instant,
     /// The share that the flow has used lately.
     pub(super) usage: f64,
+    /// The bytes that it has been admitted in a second lately.
+    pub(super) byte_rate: f64,
     tokens: f64,
     refilled_at: Instant,
     /// The time by which all waiting requests must have started.
@@ -58,6 +60,7 @@ pub(super) struct FlowState {
     /// What a request has cost lately, for work that is charged by its duration.
     measured_cost: f64,
     tick_cost: f64,
+    tick_bytes: f64,
     tick_requests: u32,
     window: v1::FlowLatency,
     reported: Option<v1::FlowLatency>,
@@ -113,6 +116,7 @@ impl Flow {
         state.in_flight[0] += cost;
         state.active_at = admitted_at;
         state.tick_requests += 1;
+        state.tick_bytes += bytes as f64;
         state.window.requests += 1;
         state.window.bytes += u64::try_from(bytes).unwrap_or(0);
         if is_held && state.window.held == 0 && state.allowance.is_some_and(|it| it.share.is_some())
@@ -184,6 +188,7 @@ impl FlowState {
             target: None,
             active_at: Instant::now(),
             usage: 0.0,
+            byte_rate: 0.0,
             tokens: 0.0,
             refilled_at: Instant::now(),
             last_deadline: Instant::now(),
@@ -191,6 +196,7 @@ impl FlowState {
             in_flight: [0.0; 2],
             measured_cost: limits::BULK_BURST.as_secs_f64(),
             tick_cost: 0.0,
+            tick_bytes: 0.0,
             tick_requests: 0,
             window: v1::FlowLatency::default(),
             reported: None,
@@ -229,6 +235,8 @@ impl FlowState {
         self.in_flight = [0.0, self.in_flight[0]];
         let used = std::mem::take(&mut self.tick_cost).max(0.0) / seconds;
         self.usage += NEWEST * (used - self.usage);
+        let byte_rate = std::mem::take(&mut self.tick_bytes) / seconds;
+        self.byte_rate += NEWEST * (byte_rate - self.byte_rate);
         Some(std::mem::take(&mut self.tick_requests))
     }
 

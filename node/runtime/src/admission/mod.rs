@@ -186,6 +186,7 @@ impl State {
             usage.add(flow.work, state.declared.is_some(), state.usage);
             if flow.work == Work::Append {
                 appends += f64::from(requests);
+                usage.appended_bytes += state.byte_rate * self.model.costs.per_byte;
                 let mut signal = LoadSignal { topics: vec![hash(flow)], ..LoadSignal::default() };
                 if let Some(target) = &mut state.target {
                     let was_reachable = target.unreachable().is_none();

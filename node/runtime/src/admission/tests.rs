@@ -58,7 +58,21 @@ async fn every_kind_of_work_keeps_its_share_while_a_target_is_missed() {
     }
     let node = node(missed_target(), false).await;
     let [appends, recovery] = [Work::Append, Work::Recovery].map(|work| node.flow(work, ""));
-    assert_eq!(tokio::join!(share_of(appends), share_of(recovery)), (0.05, 0.15));
+    assert_eq!(tokio::join!(share_of(appends), share_of(recovery)), (0.05, 0.1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn many_small_appends_add_only_their_bytes_to_the_share_of_recovery() {
+    let node = node(missed_target(), false).await;
+    let orders = node.flow(Work::Append, "orders");
+    orders.set_target(Some(Duration::from_millis(20)));
+    tokio::spawn(async move {
+        loop {
+            futures::future::join_all((0..50).map(|_| orders.admit(100))).await;
+            sleep(Duration::from_millis(10)).await;
+        }
+    });
+    assert_eq!(share_of(node.flow(Work::Recovery, "")).await, limits::RECOVERY_SHARE_MIN);
 }
 
 #[tokio::test(start_paused = true)]

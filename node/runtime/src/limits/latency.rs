@@ -8,7 +8,7 @@ pub const ADMISSION_TICK: Duration = Duration::from_millis(100);
 /// The interval that `quipu latency` reports. A topic that is idle for one counts as inactive.
 pub const LATENCY_WINDOW: Duration = Duration::from_secs(10);
 /// The part of a target that a node aims at; the rest is for the client and the connection.
-pub const LATENCY_AIM: f64 = 0.8;
+pub const LATENCY_AIM: f64 = 0.7;
 /// The longest that a small entry of a topic with a target waits for earlier ones.
 pub const URGENT_ENTRY_LINGER: Duration = Duration::from_millis(2);
 /// Work in flight of all bulk flows of a node, as a part of the lowest target.
@@ -19,8 +19,10 @@ pub const BULK_QUEUE_MAX: Duration = Duration::from_millis(5);
 pub const BULK_SYNC_BYTES_MIN: usize = 32 << 10;
 /// The share that bulk work keeps, whatever the targets need.
 pub const BULK_SHARE_MIN: f64 = 0.05;
-/// The share that catching up and moving replicas keep, on top of the rate of appends.
-pub const RECOVERY_SHARE_MIN: f64 = 0.1;
+/// The share that catching up and moving replicas keep, on top of the bytes of appends.
+pub const RECOVERY_SHARE_MIN: f64 = 0.05;
+/// Bytes of one append to such a replica beside a target. Both nodes copy them without yielding.
+pub const RECOVERY_BYTES_MAX: usize = 256 << 10;
 /// Above this share of appends, recovery has no limit of work in flight, so that it can catch up.
 pub const LIGHT_APPENDS_SHARE_MAX: f64 = 0.2;
 /// Work that an idle flow may start at once.
