@@ -9,8 +9,8 @@ use node_core::limits::BLOCK_RECORDS_MAX;
 pub const BLOCK_PLAIN_BYTES: usize = 256 << 10;
 pub const BLOCK_RECORDS: usize = BLOCK_RECORDS_MAX / 2;
 
-/// The keys that one pass compacts. Their map takes 72 MB.
-pub const COMPACTED_KEYS_MAX: usize = 3_600_000;
+/// The keys that one pass compacts. Their map takes 60 MB.
+pub const COMPACTED_KEYS_MAX: usize = 3_000_000;
 
 /// How often the cleaner, the scrubber and the erasures look for work.
 pub const CLEANER_INTERVAL: Duration = Duration::from_secs(1);
