@@ -34,7 +34,7 @@ pub(crate) enum ProofCommand {
         /// Name of a topic with proofs=on
         topic: String,
         /// Number of the partition; by default that of --since, or 0
-        #[arg(long)]
+        #[arg(short, long)]
         partition: Option<u32>,
         /// Add this event, and the proof that it is in the log
         #[arg(long)]

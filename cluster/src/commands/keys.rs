@@ -68,7 +68,7 @@ pub(super) async fn read(
         if args.backward { reader.backward(options).await } else { reader.forward(options).await };
     read.map_err(|error| match error.downcast_ref() {
         Some(&ReadError::KeyGone { version }) => error.context(format!(
-            "use --after-version {version} to read the records of key {key} that are left"
+            "use --after-version {version} to read the later records of key {key}, if it has any"
         )),
         _ => error,
     })

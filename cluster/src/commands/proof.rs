@@ -3,14 +3,14 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use quipu_proof::{Head, Proof};
+use quipu_proof::{Head, Proof, ProofError};
 use quipu_proto::v1::ProveRequest;
 use serde_json::json;
 
 use crate::args::{GlobalArgs, ProofCommand};
 use crate::commands::{connect, is_json};
 use crate::input::json_values::JsonValues;
-use crate::output::{print_json, print_line};
+use crate::output::{note, print_json, print_line};
 
 pub(super) async fn run(global: &GlobalArgs, command: ProofCommand) -> anyhow::Result<()> {
     let (ProofCommand::Get { since, .. } | ProofCommand::Check { since, .. }) = &command;
@@ -21,10 +21,17 @@ pub(super) async fn run(global: &GlobalArgs, command: ProofCommand) -> anyhow::R
     let earlier = earlier.as_ref();
     match command {
         ProofCommand::Get { topic, partition, offset, .. } => {
-            let partition = partition.or(earlier.map(|head| head.partition)).unwrap_or(0);
+            let named = partition.or(earlier.map(|head| head.partition));
+            let partition = named.unwrap_or(0);
             let since_size = earlier.map(|head| head.size);
             let request = ProveRequest { topic, partition, offset, since_size };
-            let json = connect(global).await?.admin().prove(&request).await?;
+            let client = connect(global).await?;
+            let json = client.admin().prove(&request).await?;
+            if named.is_none()
+                && let Ok(count @ 2..) = client.partition_count(&request.topic).await
+            {
+                note(&format!("this head covers only partition 0 of {count}; see --partition"));
+            }
             let proof: Proof = serde_json::from_str(&json).context("the answer is not a proof")?;
             // A proof that fails is printed too, because it is signed evidence.
             print_line(&json)?;
@@ -38,7 +45,12 @@ pub(super) async fn run(global: &GlobalArgs, command: ProofCommand) -> anyhow::R
         }
         ProofCommand::Check { file, public_key, .. } => {
             let proof = read(&file).await?;
-            proof.check(earlier).context("the proof does NOT hold")?;
+            match proof.check(earlier) {
+                Err(error @ ProofError::NoPath { .. }) => {
+                    return Err(error).context("the two heads can't be compared");
+                }
+                checked => checked.context("the proof does NOT hold")?,
+            }
             let signer = &proof.head.public_key;
             let is_trusted = public_key.is_none_or(|key| key == signer.0);
             ensure!(is_trusted, "the proof does NOT hold: it is signed by the key {signer}");

@@ -107,3 +107,20 @@ fn an_event_that_was_replaced_on_all_disks_fails_against_an_earlier_head() {
     let error = local.fail(&check, "");
     assert!(error.contains("rewritten") && error.contains("size 2"), "{error}");
 }
+
+#[test]
+fn proofs_say_what_they_do_not_cover() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::with_nodes(folder.path(), 1);
+    local.succeed(&["topic", "create", "t", "-p", "3", "--set", "proofs=on"], "");
+    let [first, second] = ["first", "second"].map(|name| {
+        local.succeed(&["append", "t", "-p", "0"], name);
+        let got = local.run(&["proof", "get", "t"], "");
+        assert!(String::from_utf8_lossy(&got.stderr).contains("only partition 0 of 3"), "{got:?}");
+        let path = folder.path().join(name);
+        fs::write(&path, got.stdout).unwrap();
+        path.display().to_string()
+    });
+    let error = local.fail(&["proof", "check", &second, "--since", &first], "");
+    assert!(error.contains("can't be compared"), "{error}");
+}
