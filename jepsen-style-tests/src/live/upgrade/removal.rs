@@ -55,7 +55,7 @@ impl<'a> OldRecords<'a> {
         ensure!(left.is_empty(), "an erased key is in {left}");
         // The erasure's pass has not compacted by the old policy.
         self.wait_for_offsets(&[0, 2]).await?;
-        let findings = self.client.admin().health().await?.findings;
+        let findings = self.client.admin().cluster_health().await?.findings;
         let is_listed = findings.iter().any(|finding| finding.trouble == "not_compacted");
         ensure!(is_listed == self.has_policy, "health has {findings:?}");
 
