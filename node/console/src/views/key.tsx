@@ -4,7 +4,7 @@
 import { resource } from "client/client";
 import { fromBase64 } from "client/encoding";
 import type { EventJson, State } from "client/events";
-import { useEffect, useLayoutEffect, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { changed, href, type Params } from "../address";
 import { useGet } from "../api";
 import { count } from "../format";
@@ -129,10 +129,18 @@ function Versions({
 /** Changes the address only when it rests, since each version costs the node a fold. */
 function Slider({ last, version }: { last: number; version: number }) {
   const [moved, move] = useState(version);
-  useLayoutEffect(() => move(version), [version]);
+  const requested = useRef(version);
+  useLayoutEffect(() => {
+    // The slider may have moved on by the time that its own change of the address arrives.
+    if (version !== requested.current) move(version);
+    requested.current = version;
+  }, [version]);
   useEffect(() => {
-    if (moved === version) return;
-    const timer = setTimeout(() => location.replace(changed({ version: moved })), 80);
+    if (moved === requested.current) return;
+    const timer = setTimeout(() => {
+      requested.current = moved;
+      location.replace(changed({ version: moved }));
+    }, 80);
     return () => clearTimeout(timer);
   }, [moved]);
   return (
