@@ -35,7 +35,7 @@ pub(super) struct Usage {
     busiest: f64,
     /// Of all appends, also those with a target.
     appends: f64,
-    /// The part of that which recovery pays again: it sends many appends in one request.
+    /// The share of the appends' bytes alone. Recovery batches entries, so it must match only this.
     pub(super) appended_bytes: f64,
     recovery: f64,
 }

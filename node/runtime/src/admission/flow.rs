@@ -47,7 +47,7 @@ pub(super) struct FlowState {
     pub(super) active_at: Instant,
     /// The share that the flow has used lately.
     pub(super) usage: f64,
-    /// The bytes that it has been admitted in a second lately.
+    /// A moving average of the admitted bytes per second.
     pub(super) byte_rate: f64,
     tokens: f64,
     refilled_at: Instant,
