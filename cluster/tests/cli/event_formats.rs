@@ -174,7 +174,9 @@ fn avro_is_read_by_the_registry_and_its_outage_fails_only_what_needs_a_new_schem
     let refused =
         local.run(&words("append avro -k o -i whole --delivery-timeout 3s"), b"\0\0\0\0\x08x");
     assert!(String::from_utf8(refused.stderr).unwrap().contains(&outage));
-    assert_eq!(refused.status.code(), Some(1));
+    // The outcome is unknown (3) if an attempt is in flight at the timeout.
+    assert!(matches!(refused.status.code(), Some(1 | 3)), "{}", refused.status);
+    assert_has_the_order(&local, "avro");
     let (_, notes) = run(&local, "consume early -g g --where data.amount>1 --idle-exit 5s", "");
     assert!(notes.contains("not read to the end: early/0"), "{notes}");
     tokio::runtime::Runtime::new().unwrap().block_on(assert_reads_fail(&local, &outage));
