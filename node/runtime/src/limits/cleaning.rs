@@ -9,8 +9,8 @@ use node_core::limits::BLOCK_RECORDS_MAX;
 pub const BLOCK_PLAIN_BYTES: usize = 256 << 10;
 pub const BLOCK_RECORDS: usize = BLOCK_RECORDS_MAX / 2;
 
-/// The keys that one pass compacts. Their map takes 60 MB.
-pub const COMPACTED_KEYS_MAX: usize = 3_000_000;
+/// The keys that one pass compacts. Their map takes 50 MB.
+pub const COMPACTED_KEYS_MAX: usize = 2_500_000;
 
 /// How often the cleaner, the scrubber and the erasures look for work.
 pub const CLEANER_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,6 +22,17 @@ pub const CLEANER_STABLE_WAIT: Duration = Duration::from_millis(500);
 pub const CLEANER_FOLLOWER_WAIT: Duration = Duration::from_secs(10);
 /// The pause after a pass or a sweep that failed, as a multiple of the time that it took.
 pub const CLEANER_RETRY_FACTOR: u32 = 2;
+/// The pause after a step of a compaction while clients append, as a multiple of the step's time.
+pub const CLEANER_PAUSE_FACTOR: u32 = 4;
+/// The bytes that a compaction reads without a pause for each appended byte. At the default dirty
+/// ratio it reads the new records twice and as many old ones once.
+pub const CLEANER_READS_PER_APPEND: u64 = 4;
+/// The concurrent reads of a compaction while no client appends, and their size.
+pub const CLEANER_IDLE_READS: usize = 4;
+pub const CLEANER_IDLE_READ_BYTES: usize = 1 << 20;
+/// A step ends with the batch that has this many records. Small records gain nothing from more
+/// reads, and each thread would keep memory for them.
+pub const CLEANER_STEP_RECORDS: u64 = 8_192;
 /// Blocks that one command of retention drops.
 pub const BLOCKS_DROPPED_MAX: usize = 4_096;
 

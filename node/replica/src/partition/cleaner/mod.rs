@@ -3,9 +3,11 @@
 //!
 //! - `schedule`: whether a pass is due; `pass`: its steps; `key_map`: each key's newest offset.
 //! - `rewriter`: decides for each record, and builds the blocks; `expiry`: retention of blocks.
+//! - `pacer`: the pauses of a pass while clients append.
 
 mod expiry;
 mod key_map;
+mod pacer;
 mod pass;
 mod rewriter;
 mod schedule;

@@ -1,18 +1,21 @@
 //! One pass of the cleaner: makes a checkpoint, maps the new keys, rewrites the blocks, seals the
 //! log up to a checkpoint, and purges it there.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use node_core::partition::{CleanStep, PassResult, Sealed};
 use node_core::zoo::{self, Bug};
 use tokio::time::{Instant, sleep};
 
 use super::key_map::KeyMap;
+use super::pacer::Pacer;
 use super::rewriter::Rewriter;
 use super::{Begun, CleanError, CleanPolicy, PassKind};
 use crate::partition::back_pointers::BackPointers;
 use crate::partition::{BatchReadError, BatchReader, Partition, ReadError};
-use node_runtime::admission::Work;
+use node_runtime::admission::{Permit, Work};
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 
@@ -21,6 +24,9 @@ struct Pass {
     reader: BatchReader,
     term: u64,
     generation: u64,
+    /// An erasure or a proof may wait for it, so it does not yield to appends.
+    is_urgent: bool,
+    pacer: Pacer,
 }
 
 pub(super) async fn run(
@@ -42,7 +48,12 @@ pub(super) async fn run(
         return Err(ReadError::KeyIndexBehind { offsets: unindexed }.into());
     }
     let reader = BatchReader { disk: WorkClass::Upkeep, ..partition.reader.clone() };
-    let mut pass = Pass { partition: partition.clone(), reader, term, generation };
+    let is_urgent = policy.compaction.is_none()
+        || policy.config.has_proofs()
+        || erasure_id > sealed.last_pass.erased_id_last;
+    let pacer = Pacer::new(partition.context.metrics.append.bytes.get());
+    let mut pass =
+        Pass { partition: partition.clone(), reader, term, generation, is_urgent, pacer };
     let mut result = PassResult { was_full, has_pointers: false, ..sealed.last_pass };
     let compaction = policy.compaction.filter(|_| was_full);
     let start = result.compacted_end.max(sealed.log_start);
@@ -111,21 +122,60 @@ async fn begin(partition: &Partition, kept: &mut Option<Box<Begun>>) -> Result<B
 }
 
 impl Pass {
-    async fn map_keys(&self, mut map: KeyMap, end: u64) -> Result<KeyMap, CleanError> {
+    /// Waits until the next step may begin.
+    async fn admit(&mut self) -> Permit {
+        let context = &self.partition.context;
+        if !self.is_urgent && !context.linearizer.liveness.any_disk_low() {
+            self.pacer.pause(context.metrics.append.bytes.get()).await;
+        }
+        let permit = self.partition.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
+        self.pacer.begin_step();
+        permit
+    }
+
+    /// The reads of one step, and the bytes of each.
+    fn read_limits(&self) -> (usize, usize) {
+        match self.is_urgent || self.pacer.is_node_busy() {
+            true => (1, limits::BLOCK_PLAIN_BYTES),
+            false => (limits::CLEANER_IDLE_READS, limits::CLEANER_IDLE_READ_BYTES),
+        }
+    }
+
+    /// Reads the first batches of `offsets` in parts, each with the offset that it was read from.
+    async fn read_parts(&self, mut offsets: Range<u64>) -> Result<Vec<(u64, Bytes)>, CleanError> {
+        let (count, bytes) = self.read_limits();
+        offsets.end = offsets.end.min(offsets.start + limits::CLEANER_STEP_RECORDS);
+        let mut reads = Vec::new();
+        while reads.len() < count && !offsets.is_empty() {
+            let plan = self.reader.plan(offsets.clone(), bytes).await?;
+            // Where a read of blocks ends is unknown before.
+            let next = if plan.is_sealed { offsets.end } else { plan.next_offset };
+            let offset = std::mem::replace(&mut offsets.start, next);
+            reads.push(async move {
+                match self.reader.load(plan).await?.bytes {
+                    batches if batches.is_empty() => Err(missing(offset).into()),
+                    batches if zoo::is(Bug::AbortedSupersedes) => Ok((offset, batches)),
+                    batches => Ok((offset, self.partition.hide_aborted(batches).await?)),
+                }
+            });
+        }
+        futures::future::try_join_all(reads).await
+    }
+
+    async fn map_keys(&mut self, mut map: KeyMap, end: u64) -> Result<KeyMap, CleanError> {
         while map.offsets.end < end && !map.is_full {
             self.check_term()?;
-            let _permit = self.partition.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
-            let offset = map.offsets.end;
-            let mut batches = self.reader.read(offset, end, limits::BLOCK_PLAIN_BYTES).await?.bytes;
-            if batches.is_empty() {
-                return Err(missing(offset).into());
-            }
-            if !zoo::is(Bug::AbortedSupersedes) {
-                batches = self.partition.hide_aborted(batches).await?;
-            }
-            let add = move || match map.add(batches, end) {
-                Ok(()) => Ok(map),
-                Err(error) => Err(BatchReadError::malformed(map.offsets.end, &error)),
+            let _permit = self.admit().await;
+            let parts = self.read_parts(map.offsets.end..end).await?;
+            let add = move || {
+                for (offset, batches) in parts {
+                    // A part can end earlier than planned. The map must have no gap.
+                    if offset == map.offsets.end && !map.is_full {
+                        let added = map.add(batches, end);
+                        added.map_err(|it| BatchReadError::malformed(map.offsets.end, &it))?;
+                    }
+                }
+                Ok::<_, BatchReadError>(map)
             };
             map = run_blocking(WorkClass::Upkeep, add).await?;
         }
@@ -143,7 +193,7 @@ impl Pass {
         end: u64,
     ) -> Result<PassResult, CleanError> {
         while rewriter.offset < sealed.offsets.end {
-            let _permit = self.partition.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
+            let _permit = self.admit().await;
             let block = self.reader.block_at(rewriter.offset).await?;
             if block.index.offsets.start != rewriter.offset
                 || block.index.offsets.end > sealed.offsets.end
@@ -155,8 +205,9 @@ impl Pass {
         }
         let mut offset = rewriter.map.skip_superseded(rewriter.offset.max(sealed.log_start));
         while offset < end {
-            let _permit = self.partition.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
-            let mut plan = self.reader.plan(offset..end, limits::BLOCK_PLAIN_BYTES).await?;
+            let _permit = self.admit().await;
+            let offsets = offset..end.min(offset + limits::CLEANER_STEP_RECORDS);
+            let mut plan = self.reader.plan(offsets, self.read_limits().1).await?;
             // The rewriter leaves out erased keys itself.
             plan.erased = None;
             let entries = plan.records.clone();
