@@ -31,6 +31,8 @@ pub enum ProveError {
     Behind { offset: u64 },
     #[error("offset {offset} has no event: it was compacted, erased or aborted, or is a marker")]
     NoEvent { offset: u64 },
+    #[error("offset {offset} has no event yet: the next one gets offset {end}")]
+    NotYet { offset: u64, end: u64 },
     #[error("it had no head of size {size}: the log was rewritten, or the head is of another one")]
     NoHead { size: u64 },
 }
@@ -52,8 +54,12 @@ impl Partition {
         let view = self.linearizable_view(query.deadline).await?;
         let PartitionView { log_start, high_watermark, .. } = view;
         let out_of_range = |offset| ReadError::OutOfRange { offset, log_start, high_watermark };
-        if let Some(offset) = query.offset.filter(|it| !(log_start..high_watermark).contains(it)) {
-            return Err(out_of_range(offset).into());
+        match query.offset {
+            Some(offset) if offset < log_start => return Err(out_of_range(offset).into()),
+            Some(offset) if offset >= high_watermark => {
+                return Err(ProveError::NotYet { offset, end: high_watermark });
+            }
+            _ => {}
         }
         let end = match (query.offset, query.since_size) {
             (Some(offset), None) => offset + 1,

@@ -106,7 +106,7 @@ pub async fn prove(
             let why = partition.clean_failure().map_or("ask again".to_owned(), |it| it.to_string());
             ApiError::new(ErrorCode::TimedOut, format!("{name}: {error}; {why}"))
         }
-        ProveError::NoEvent { .. } | ProveError::NoHead { .. } => {
+        ProveError::NoEvent { .. } | ProveError::NotYet { .. } | ProveError::NoHead { .. } => {
             ApiError::invalid(format!("{name}: {error}"))
         }
     })?;
