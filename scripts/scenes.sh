@@ -8,23 +8,11 @@
 # Exits with 77 if the machine lacks a program that it can't install.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
+# shellcheck source=scripts/test-environment.sh
+source scripts/test-environment.sh
 
-readonly REQUIREMENTS=client/scenes/requirements.txt
-VENV=${XDG_CACHE_HOME:-$HOME/.cache}/quipu/scenes-$(cksum <"$REQUIREMENTS" | cut -d ' ' -f 1)
 QUIPU_BIN=$(realpath -m "${QUIPU_BIN:-target/debug}")
 export QUIPU_BIN PYTHONPATH=$PWD/client/python PYTHONDONTWRITEBYTECODE=1
-
-# Installs the Debian package $1 unless the rest of the arguments is a command that works.
-need() {
-  "${@:2}" >/dev/null 2>&1 && return
-  if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-    apt-get update -qq
-    DEBIAN_FRONTEND=noninteractive apt-get install -qq -y --no-install-recommends "$1" >/dev/null
-  else
-    echo "$1 is not installed"
-    exit 77
-  fi
-}
 
 npm_install() {
   if [ ! "$1/node_modules/.bin" -nt "$1/package-lock.json" ] || [ ! -e "$1/node_modules/eslint" ]
@@ -36,13 +24,7 @@ npm_install() {
 need npm npm --version
 need curl curl --version
 need jq jq --version
-need python3-venv python3 -c 'import ensurepip'
-if [ ! -e "$VENV/installed" ]; then
-  python3 -m venv "$VENV"
-  "$VENV/bin/pip" install --quiet --disable-pip-version-check --requirement "$REQUIREMENTS"
-  touch "$VENV/installed"
-fi
-PATH=$VENV/bin:$PATH
+use_venv scenes client/scenes/requirements.txt
 # Debian 12 has Node.js 18, where `crypto` is not global by default.
 if [[ $(node --version) == v18.* ]]; then export NODE_OPTIONS=--experimental-global-webcrypto; fi
 npm_install client/typescript

@@ -1,7 +1,7 @@
 //! Converts the login flags and environment variables to the client library's `ConnectOptions`.
 
 use std::io::IsTerminal as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use quipu_client::{ConnectOptions, Secret};
@@ -10,41 +10,66 @@ use tokio::sync::OnceCell;
 use crate::args::{GlobalArgs, LoginArgs};
 use crate::failure::usage;
 use crate::input::text_file;
-use crate::local::layout::{ClusterDir, DIR_DEFAULT};
+use crate::local::layout::{ClusterDir, DIR_DEFAULT, NODE_CERTIFICATE};
 use crate::output::note;
 
 /// The system CA bundles of Debian, Red Hat and others.
 const SYSTEM_CA_BUNDLES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
-/// Builds the TLS and login options. Without credentials, a secure local cluster is accessed with
-/// its node certificate.
+/// The TLS files and the credentials of a command.
+pub(crate) struct Login {
+    pub(crate) authority: Option<PathBuf>,
+    /// With its key.
+    pub(crate) certificate: Option<(PathBuf, PathBuf)>,
+    pub(crate) user: Option<String>,
+    /// The user's password, or else a token.
+    pub(crate) secret: Option<Secret>,
+}
+
+impl Login {
+    /// Without credentials, a secure local cluster is accessed with its node certificate.
+    pub(crate) async fn of(global: &GlobalArgs) -> anyhow::Result<Self> {
+        let login = &global.login;
+        let secret = secret(login).await?;
+        let mut certificate = login.tls_certificate.as_ref().map(|file| {
+            (file.clone(), login.tls_key.clone().unwrap_or_else(|| file.with_extension("key")))
+        });
+        let dir = ClusterDir::new(global.dir.clone().unwrap_or_else(|| DIR_DEFAULT.into()));
+        let local = dir.authority().filter(|_| global.nodes.is_empty());
+        let has_login = secret.is_some() || certificate.is_some();
+        let system_bundle =
+            SYSTEM_CA_BUNDLES.into_iter().find(|path| has_login && Path::new(path).exists());
+        let authority = match (&login.tls_authority, local, system_bundle) {
+            (Some(file), ..) => Some(file.clone()),
+            (_, Some(local), _) => {
+                if !has_login {
+                    certificate = Some(local.files_of(NODE_CERTIFICATE));
+                }
+                Some(local.file())
+            }
+            (.., Some(file)) => Some(file.into()),
+            _ if has_login => return usage("a login needs TLS; give --tls-authority"),
+            _ => None,
+        };
+        Ok(Self { authority, certificate, user: login.user.clone(), secret })
+    }
+}
+
 pub(crate) async fn options(global: &GlobalArgs) -> anyhow::Result<ConnectOptions> {
-    let login = &global.login;
-    let secret = secret(&global.login).await?;
-    let dir = ClusterDir::new(global.dir.clone().unwrap_or_else(|| DIR_DEFAULT.into()));
-    let local = dir.authority().filter(|_| global.nodes.is_empty());
-    let has_login = secret.is_some() || login.tls_certificate.is_some();
-    let system_bundle =
-        SYSTEM_CA_BUNDLES.into_iter().find(|path| has_login && Path::new(path).exists());
-    let mut options = match (&login.tls_authority, local, system_bundle) {
-        (Some(file), ..) => ConnectOptions::default().tls(file),
-        (_, Some(local), _) if has_login => ConnectOptions::default().tls(local.file()),
-        (_, Some(_), _) => dir.login(),
-        (.., Some(file)) => ConnectOptions::default().tls(file),
-        _ if has_login => return usage("a login needs TLS; give --tls-authority"),
-        _ => ConnectOptions::default(),
-    };
-    if let Some(certificate) = &login.tls_certificate {
-        let key = login.tls_key.clone().unwrap_or_else(|| certificate.with_extension("key"));
+    let Login { authority, certificate, user, secret } = Login::of(global).await?;
+    let mut options = ConnectOptions::default().client_id("quipu");
+    if let Some(authority) = authority {
+        options = options.tls(authority);
+    }
+    if let Some((certificate, key)) = certificate {
         options = options.certificate(certificate, key);
     }
-    Ok(match (&login.user, secret) {
+    Ok(match (user, secret) {
         (Some(user), Some(password)) => options.password(user, password),
         (None, Some(token)) => options.token(token),
         (_, None) => options,
-    }
-    .client_id("quipu"))
+    })
 }
 
 /// Returns the password if a user is given, else the token. The result is cached, because its

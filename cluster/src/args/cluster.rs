@@ -79,6 +79,9 @@ pub(crate) struct UpArgs {
     /// A new cluster needs TLS and logins; its certificates are made in DIR/tls
     #[arg(long)]
     pub(crate) secure: bool,
+    /// Also start quipu-sql for PostgreSQL's clients, at port 5433 or else a free one
+    #[arg(long)]
+    pub(crate) sql: bool,
     /// Path of the program quipud [default: beside quipu, else $QUIPUD, else on the path]
     #[arg(long, value_name = "FILE")]
     pub(crate) quipud: Option<PathBuf>,

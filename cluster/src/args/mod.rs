@@ -145,6 +145,11 @@ pub(crate) enum Command {
     History(SpanArgs),
     /// Show what changed in a key's state between two moments, and by which event
     Diff(SpanArgs),
+    /// Query topics in SQL, or export them as Parquet or CSV
+    Sql {
+        /// Statements in PostgreSQL's dialect, such as "SELECT count(*) FROM orders"
+        sql: String,
+    },
     /// Show and change consumer groups
     #[command(subcommand)]
     Group(GroupCommand),

@@ -21,6 +21,7 @@ mod printer;
 mod proof;
 mod read;
 mod rebalance;
+mod sql;
 mod state;
 mod topic;
 mod trace;
@@ -61,6 +62,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Keys(args) => Box::pin(keys::list(&global, args)).await,
         Command::History(args) => Box::pin(state::history(&global, args)).await,
         Command::Diff(args) => Box::pin(state::diff(&global, args)).await,
+        Command::Sql { sql } => Box::pin(sql::run(&global, &sql)).await,
         Command::Consume(args) => Box::pin(consume::run(&global, args)).await,
         Command::Group(command) => Box::pin(group::run(&global, command)).await,
         Command::Transaction(command) => Box::pin(transaction::run(&global, command)).await,

@@ -39,6 +39,8 @@ pub(crate) struct Layout {
     /// The cluster has been bootstrapped, so it needs no `init`.
     pub(crate) formed: bool,
     pub(crate) nodes: Vec<LocalNode>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sql: Option<super::sql_server::SqlServer>,
 }
 
 /// One node of a local cluster.
@@ -82,7 +84,7 @@ impl LocalNode {
 impl Layout {
     /// Creates the layout of a cluster that has not been started. Nodes are numbered from 1.
     pub(crate) fn new(ports: &[NodePorts]) -> Layout {
-        let mut layout = Layout { version: VERSION, formed: false, nodes: Vec::new() };
+        let mut layout = Layout { version: VERSION, formed: false, nodes: Vec::new(), sql: None };
         for ports in ports {
             layout.add(ports);
         }
@@ -237,7 +239,7 @@ impl ClusterDir {
         if let Some(Authority(folder)) = self.authority() {
             remove(&folder, |path| fs::remove_dir_all(path))?;
         }
-        for name in [FILE_NAME, LOCK_NAME] {
+        for name in [FILE_NAME, LOCK_NAME, super::sql_server::LOG_NAME] {
             remove(&self.0.join(name), |path| fs::remove_file(path))?;
         }
         // This fails, as intended, if the directory holds unrelated files.

@@ -3,7 +3,7 @@
 //! - `layout`: the cluster's directory and the file that records its nodes;
 //! - `processes`: starts, identifies and signals processes;
 //! - `ports`, `client_port`: choose and check the nodes' ports;
-//! - `start`: brings a layout up as a healthy cluster.
+//! - `start`: brings a layout up as a healthy cluster; `sql_server`: its server of SQL.
 //!
 //! The parts shared with other programs are in the package `local-nodes`.
 //!
@@ -14,4 +14,5 @@ pub(crate) mod client_port;
 pub(crate) mod layout;
 pub(crate) mod ports;
 pub(crate) mod processes;
+pub(crate) mod sql_server;
 pub(crate) mod start;

@@ -115,6 +115,9 @@ pub(super) async fn down(global: &GlobalArgs, args: &DownArgs) -> anyhow::Result
     let dir = cluster_dir(global);
     let mut layout = dir.load_existing()?;
     let lock = dir.lock()?;
+    if let Some(server) = &layout.sql {
+        server.stop().await;
+    }
     let running: Vec<(u64, ProcessId)> = layout
         .nodes
         .iter()

@@ -10,6 +10,7 @@ use crate::failure::usage;
 use crate::first_steps;
 use crate::local::layout::Layout;
 use crate::local::ports::{self, BASE_PORT};
+use crate::local::sql_server::{self, SqlServer};
 use crate::local::start::LocalCluster;
 use crate::output::live::progress;
 use crate::output::print_line;
@@ -19,6 +20,9 @@ const NODES_DEFAULT: u16 = 3;
 pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()> {
     let dir = cluster_dir(global);
     let quipud = quipud::find(args.quipud.as_deref(), &[])?;
+    if args.sql {
+        sql_server::program()?;
+    }
     let _lock = dir.lock()?;
     let layout = layout_for(dir.load()?, args)?;
     if args.secure && dir.authority().is_none() {
@@ -50,6 +54,10 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     let is_new = !cluster.layout.formed;
     cluster.bootstrap().await?;
     cluster.wait_healthy().await?;
+    if args.sql {
+        cluster.layout.sql = Some(SqlServer::start(&cluster.dir, &cluster.layout).await?);
+        cluster.dir.save(&cluster.layout)?;
+    }
     spinner.finish_and_clear();
     status::run(global).await?;
     if is_json(global) {
@@ -60,6 +68,9 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     }
     if let urls @ [_, ..] = &cluster.api_urls()[..] {
         print_line(&format!("The console and the HTTP API: {}", urls.join(" ")))?;
+    }
+    if let Some(server) = cluster.layout.sql.as_ref().filter(|_| args.sql) {
+        print_line(&format!("SQL: psql -h 127.0.0.1 -p {} quipu", server.port))?;
     }
     if let Some(authority) = cluster.dir.authority() {
         print_line(&format!(
@@ -129,6 +140,7 @@ mod tests {
             base_port,
             kafka_port: None,
             secure: false,
+            sql: false,
             quipud: None,
         };
         assert_eq!(layout_for(None, &args(None, None)).unwrap().nodes.len(), 3);

@@ -9,6 +9,7 @@
 //!   block does not run, but our programs must accept its arguments.
 //!
 //! `client/scenes/test_examples.py` runs the blocks `sh http`, `python` and `js`.
+//! `sql/tests/test_tools.py` runs `sh sql` and `sql`.
 //! `text` blocks are not checked. `hex` blocks are tested next to their formats (`node/core`,
 //! `proto/batch`, `node/storage/src/keys.rs`).
 
@@ -110,7 +111,7 @@ fn run_marked(sandbox: &Sandbox, mark: &str) {
 #[test]
 fn commands_that_cannot_run_here_have_valid_arguments() {
     let blocks = all_blocks();
-    let runs = |block: &Block| ["", OLD, SECURE, "http"].contains(&block.needs.as_str());
+    let runs = |block: &Block| ["", OLD, SECURE, "http", "sql"].contains(&block.needs.as_str());
     let marked = blocks.iter().filter(|block| block.is_shell() && !runs(block));
     let mut rejected = Vec::new();
     for block in marked {
@@ -190,7 +191,7 @@ fn data_on_pages_is_what_it_says() {
             }
             "toml" => settings_error(&block.text),
             "rust" if !rust::is_tested(&block) => Some("no test runs this".to_owned()),
-            "rust" | "sh" | "console" | "text" | "hex" | "python" | "js" => None,
+            "rust" | "sh" | "console" | "text" | "hex" | "python" | "js" | "sql" => None,
             // `scripts/kafka/migrate.py` gives this one to MirrorMaker.
             "properties" if block.location.starts_with("docs/migrating.md") => None,
             other => Some(format!("what is `{other}`?")),

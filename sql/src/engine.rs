@@ -1,0 +1,92 @@
+//! DataFusion, configured once for all sessions, and the memory and disk of each query.
+
+use std::sync::Arc;
+
+use datafusion::execution::memory_pool::FairSpillPool;
+use datafusion::execution::runtime_env::RuntimeEnvBuilder;
+use datafusion::execution::{FunctionRegistry, SendableRecordBatchStream, SessionState};
+use datafusion::execution::{SessionStateBuilder, TaskContext};
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::physical_plan::execute_stream;
+use datafusion::prelude::{SessionConfig, SessionContext};
+use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
+use datafusion_pg_catalog::pg_catalog::{PgCatalogStaticTables, setup_pg_catalog};
+
+use crate::catalog::{DATABASE, SCHEMA};
+use crate::dialect;
+use crate::error::Result;
+use crate::json::{Function, Operators};
+use crate::limits::QueryLimits;
+use crate::settings::Settings;
+
+/// The least memory for each thread of a query. With less, sorts fail where they could spill.
+const THREAD_MEMORY_MIB: usize = 64;
+
+pub struct Engine {
+    pub limits: QueryLimits,
+    pub pg_tables: Arc<PgCatalogStaticTables>,
+    state: SessionState,
+}
+
+impl Engine {
+    pub fn new(limits: QueryLimits) -> Result<Self> {
+        let mut config = SessionConfig::new()
+            .with_default_catalog_and_schema(DATABASE, SCHEMA)
+            .set_str("datafusion.sql_parser.dialect", "postgresql")
+            .set_bool("datafusion.sql_parser.map_string_types_to_utf8view", false)
+            .set_bool("datafusion.sql_parser.support_varchar_with_length", false)
+            .set_bool("datafusion.explain.physical_plan_only", true);
+        let (options, memory_mib) =
+            (&mut config.options_mut().execution, limits.query_memory_mib as usize);
+        options.target_partitions =
+            options.target_partitions.min(memory_mib.div_ceil(THREAD_MEMORY_MIB));
+        options.sort_spill_reservation_bytes =
+            options.sort_spill_reservation_bytes.min((memory_mib << 20) / 8);
+        let context = SessionContext::new_with_config(config);
+        setup_pg_catalog(&context, DATABASE, EmptyContextProvider).map_err(|error| *error)?;
+        context.register_udf(Function::TypeOf.udf().with_aliases(["json_typeof"]));
+        context.register_udf(Function::ArrayLength.udf().with_aliases(["json_array_length"]));
+        context.register_udf(dialect::timezone());
+        context.register_udf(Function::Exists.udf());
+        let mut builder =
+            SessionStateBuilder::from(context.state()).with_type_planner(Arc::new(dialect::Types));
+        builder
+            .expr_planners()
+            .get_or_insert_default()
+            .splice(..0, [Arc::new(Operators) as _, Arc::new(dialect::DateSums) as _]);
+        let mut state = builder.build();
+        state.register_function_rewrite(Arc::new(dialect::Types))?;
+        datafusion_pg_functions::register_all(&mut state);
+        Ok(Self { limits, pg_tables: Arc::new(PgCatalogStaticTables::try_new()?), state })
+    }
+
+    /// The state for one statement.
+    pub fn state(&self, settings: &Settings) -> Result<SessionState> {
+        let mut state = self.state.clone();
+        let options = state.config_mut().options_mut();
+        options.execution.time_zone = Some(settings.time_zone().into());
+        options.optimizer.prefer_hash_join = settings.is_on("enable_hashjoin");
+        let functions = state.scalar_functions().values();
+        let zoned =
+            functions.filter_map(|it| it.inner().with_updated_config(state.config_options()));
+        for function in Vec::from_iter(zoned) {
+            state.register_udf(Arc::new(function))?;
+        }
+        state.mark_start_execution();
+        Ok(state)
+    }
+
+    pub async fn execute(
+        &self,
+        state: &SessionState,
+        plan: &LogicalPlan,
+    ) -> Result<SendableRecordBatchStream> {
+        let runtime = RuntimeEnvBuilder::new()
+            .with_memory_pool(Arc::new(FairSpillPool::new(
+                (self.limits.query_memory_mib as usize) << 20,
+            )))
+            .with_max_temp_directory_size(u64::from(self.limits.query_disk_mib) << 20);
+        let task = TaskContext::from(state).with_runtime(runtime.build_arc()?);
+        Ok(execute_stream(state.create_physical_plan(plan).await?, Arc::new(task))?)
+    }
+}

@@ -1,0 +1,209 @@
+//! Runs one user's statements, for the server and the command line alike.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use datafusion::execution::SendableRecordBatchStream;
+use datafusion::logical_expr::LogicalPlan;
+use datafusion::sql::sqlparser::ast::{ContextModifier, Expr, ObjectType, Reset, Set, Statement};
+use datafusion::sql::sqlparser::ast::{TransactionIsolationLevel as Level, TransactionMode};
+use quipu_client::Client;
+
+use crate::catalog::{Catalog, SystemTables};
+use crate::engine::Engine;
+use crate::error::{Result, SqlError, SqlState, not_supported};
+use crate::export::Export;
+use crate::settings::Settings;
+use crate::topic::{Snapshot, Warning};
+use crate::{dialect, rows};
+
+pub struct Session {
+    pub engine: Arc<Engine>,
+    pub client: Client,
+    pub settings: Settings,
+    pub system_tables: SystemTables,
+    pub warning: Arc<Warning>,
+    pub transaction: Option<Transaction>,
+    /// Those of the login, for `RESET`.
+    initial: Settings,
+}
+
+/// A transaction holds no snapshot: as in `READ COMMITTED`, each statement has its own.
+pub struct Transaction {
+    pub has_failed: bool,
+    after_commit: Settings,
+    after_rollback: Settings,
+}
+
+pub enum Outcome {
+    Rows(SendableRecordBatchStream),
+    Export(Export, SendableRecordBatchStream),
+    /// With the command's tag.
+    Done(&'static str),
+}
+
+impl Session {
+    pub fn new(engine: Arc<Engine>, client: Client, settings: Settings) -> Result<Self> {
+        let warning = Arc::<Warning>::default();
+        let of_filters = warning.clone();
+        client.on_left_out(move |left_out| {
+            if let Some((offset, why)) = &left_out.first_unreadable {
+                of_filters.note(&left_out.topic, left_out.partition, *offset, why);
+            }
+        });
+        let (system_tables, initial) =
+            (SystemTables::new(engine.pg_tables.clone())?, settings.clone());
+        Ok(Self { engine, client, settings, system_tables, warning, transaction: None, initial })
+    }
+
+    pub fn snapshot(&self) -> Snapshot {
+        Snapshot {
+            client: self.client.clone(),
+            warning: self.warning.clone(),
+            time_zone: self.settings.time_zone().into(),
+            pushes_down: self.settings.is_on("enable_pushdown"),
+            topics: <_>::default(),
+        }
+    }
+
+    /// Completes when a statement that begins now has used its time.
+    pub fn timeout(&self) -> impl Future<Output = SqlError> + use<> {
+        let most = self.engine.limits.query_seconds.map(|it| Duration::from_secs(it.into()));
+        let limits = most.into_iter().chain(self.settings.statement_timeout());
+        let limit = limits.filter(|limit| !limit.is_zero()).min().unwrap_or(Duration::MAX);
+        async move {
+            tokio::time::sleep(limit).await;
+            SqlState::CANCELED
+                .error(format!("canceling statement due to statement timeout of {limit:?}"))
+        }
+    }
+
+    /// The plan of a statement that returns rows.
+    pub async fn describe(&self, statement: Statement) -> Result<Option<LogicalPlan>> {
+        match returns_rows(&statement) {
+            true => Catalog::new(self)?.plan(statement, 0).await.map(Some),
+            false => Ok(None),
+        }
+    }
+
+    pub async fn run(&mut self, statement: Statement) -> Result<Outcome> {
+        let has_failed = self.transaction.as_ref().is_some_and(|it| it.has_failed);
+        Ok(Outcome::Done(match &statement {
+            Statement::Commit { chain: false, .. } => self.end_transaction(!has_failed),
+            Statement::Rollback { savepoint: None, chain: false } => self.end_transaction(false),
+            Statement::Rollback { savepoint: Some(_), .. } => {
+                self.transaction.iter_mut().for_each(|it| it.has_failed = false);
+                "ROLLBACK"
+            }
+            _ if has_failed => {
+                let why = "current transaction is aborted, commands ignored until its end";
+                return Err(SqlState::FAILED_TRANSACTION.error(why));
+            }
+            _ if returns_rows(&statement) => return self.query(statement).await.map(Outcome::Rows),
+            Statement::Copy { to: true, source, target, options, legacy_options, .. } => {
+                let export = Export::new(target, options, legacy_options)?;
+                return Ok(Outcome::Export(export, self.query(dialect::copied(source)?).await?));
+            }
+            Statement::StartTransaction { modes, .. } => {
+                check_isolation(modes)?;
+                let (after_commit, after_rollback) = (self.settings.clone(), self.settings.clone());
+                self.transaction.get_or_insert(Transaction {
+                    has_failed,
+                    after_commit,
+                    after_rollback,
+                });
+                "BEGIN"
+            }
+            Statement::Savepoint { .. } => "SAVEPOINT",
+            Statement::ReleaseSavepoint { .. } => "RELEASE",
+            Statement::Deallocate { .. } => "DEALLOCATE",
+            Statement::Set(set) => self.set(set).map(|()| "SET")?,
+            Statement::Reset(reset) => self.reset(&reset.reset).map(|()| "RESET")?,
+            Statement::Discard { .. } => self.reset(&Reset::ALL).map(|()| "DISCARD ALL")?,
+            Statement::CreateView(view) => {
+                Catalog::new(self)?.create_view(view).await.map(|()| "CREATE VIEW")?
+            }
+            Statement::Drop { object_type: ObjectType::View, names, if_exists, .. } => {
+                Catalog::new(self)?.drop_views(names, *if_exists).await.map(|()| "DROP VIEW")?
+            }
+            _ => return Err(refusal(&statement)),
+        }))
+    }
+
+    async fn query(&self, statement: Statement) -> Result<SendableRecordBatchStream> {
+        let mut catalog = Catalog::new(self)?;
+        let plan = catalog.plan(statement, 0).await?;
+        Ok(rows::of_plan(&plan, self.engine.execute(&catalog.state, &plan).await?))
+    }
+
+    fn end_transaction(&mut self, commits: bool) -> &'static str {
+        if let Some(ended) = self.transaction.take() {
+            self.settings = if commits { ended.after_commit } else { ended.after_rollback };
+        }
+        if commits { "COMMIT" } else { "ROLLBACK" }
+    }
+
+    fn set(&mut self, set: &Set) -> Result<()> {
+        let text = |value: &Expr| value.to_string().trim_matches(['\'', '"']).to_owned();
+        match set {
+            Set::SingleAssignment { scope, variable, values, .. } => {
+                let value = Vec::from_iter(values.iter().map(text)).join(", ");
+                self.change(&variable.to_string(), &value, *scope == Some(ContextModifier::Local))
+            }
+            Set::SetTimeZone { local, value } => self.change("TimeZone", &text(value), *local),
+            Set::SetNames { charset_name, .. } => {
+                self.change("client_encoding", &charset_name.value, false)
+            }
+            Set::SetTransaction { modes, snapshot: None, .. } => check_isolation(modes),
+            _ => Err(not_supported(set)),
+        }
+    }
+
+    fn change(&mut self, name: &str, value: &str, is_local: bool) -> Result<()> {
+        match &mut self.transaction {
+            Some(transaction) if !is_local => transaction.after_commit.set(name, value)?,
+            None if is_local => return Ok(()),
+            _ => {}
+        }
+        self.settings.set(name, value)
+    }
+
+    fn reset(&mut self, reset: &Reset) -> Result<()> {
+        let initial = self.initial.clone();
+        if let Reset::ConfigurationParameter(name) = reset {
+            return self.change(&name.to_string(), initial.get(&name.to_string())?, false);
+        }
+        self.transaction.iter_mut().for_each(|it| it.after_commit = initial.clone());
+        self.settings = initial;
+        Ok(())
+    }
+}
+
+pub fn returns_rows(statement: &Statement) -> bool {
+    match statement {
+        Statement::Explain { statement, .. } => matches!(**statement, Statement::Query(_)),
+        _ => matches!(statement, Statement::Query(_) | Statement::ShowVariable { .. }),
+    }
+}
+
+pub fn read_only() -> SqlError {
+    SqlState::READ_ONLY
+        .error("SQL is read-only here; append events with a client of Quipu or Kafka")
+}
+
+fn refusal(statement: &Statement) -> SqlError {
+    let text = statement.to_string();
+    match text.split(' ').next().unwrap_or_default() {
+        "ALTER" | "COPY" | "CREATE" | "DELETE" | "DROP" | "INSERT" | "MERGE" | "TRUNCATE"
+        | "UPDATE" => read_only(),
+        _ => not_supported(format!("{text:.40}")),
+    }
+}
+
+fn check_isolation(modes: &[TransactionMode]) -> Result<()> {
+    modes.iter().try_for_each(|mode| match mode {
+        TransactionMode::AccessMode(_)
+        | TransactionMode::IsolationLevel(Level::ReadCommitted | Level::ReadUncommitted) => Ok(()),
+        TransactionMode::IsolationLevel(_) => Err(not_supported(mode)),
+    })
+}

@@ -1,0 +1,127 @@
+//! Topics as tables.
+//!
+//! - `pushdown` turns conditions into what the nodes can use, and `reader` reads by that.
+//! - `columns` makes rows of events, and `state` rows of their keys' states.
+//! - `scan` is their operator in a plan.
+
+mod columns;
+mod pushdown;
+mod reader;
+mod scan;
+mod state;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::{Result as PlanResult, project_schema};
+use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
+use datafusion::physical_plan::ExecutionPlan;
+use futures::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use quipu_client::{Client, Position};
+use tokio::sync::OnceCell;
+
+use self::pushdown::Pushdown;
+use self::scan::{Rows, Scan};
+pub use self::state::StateFunction;
+use crate::error::Result;
+use crate::limits;
+
+/// The cluster as one statement sees it. All scans of a topic in it have the same ends.
+#[derive(Debug)]
+pub struct Snapshot {
+    pub client: Client,
+    pub warning: Arc<Warning>,
+    pub time_zone: Arc<str>,
+    pub pushes_down: bool,
+    pub topics: Mutex<BTreeMap<String, Arc<Topic>>>,
+}
+
+#[derive(Debug)]
+pub struct Topic {
+    description: quipu_client::Topic,
+    /// By partition. They are looked up BEFORE the statement reads any event.
+    offsets: OnceCell<Vec<Range<u64>>>,
+}
+
+/// The first thing that a statement could not read.
+#[derive(Debug, Default)]
+pub struct Warning(Mutex<Option<String>>);
+
+#[derive(Debug)]
+pub struct TopicTable {
+    pub snapshot: Arc<Snapshot>,
+    pub name: String,
+}
+
+impl Snapshot {
+    pub async fn topic(&self, name: &str) -> Result<Arc<Topic>> {
+        if let Some(topic) = self.topics.lock().get(name) {
+            return Ok(topic.clone());
+        }
+        let description = self.client.admin().describe_topic(name).await?;
+        let topic = Arc::new(Topic { description, offsets: OnceCell::new() });
+        Ok(self.topics.lock().entry(name.into()).or_insert(topic).clone())
+    }
+}
+
+impl Topic {
+    fn indexes(&self, what: &str) -> bool {
+        self.description.configs.get(what).is_some_and(|mode| mode == "indexed")
+    }
+
+    async fn offsets(&self, client: &Client) -> Result<&Vec<Range<u64>>> {
+        let numbers = (0..).take(self.description.partitions.len());
+        let each = stream::iter(numbers).map(|number| async move {
+            let found =
+                client.list_offsets(&self.description.name, number, Position::Latest).await?;
+            Ok(found.log_start_offset..found.high_watermark)
+        });
+        self.offsets.get_or_try_init(|| each.buffered(limits::LOOKUPS_MAX).try_collect()).await
+    }
+}
+
+impl Warning {
+    pub fn note(&self, topic: &str, partition: u32, offset: u64, why: impl std::fmt::Display) {
+        let text = || format!("the event at offset {offset} of {topic}/{partition}: {why}");
+        self.0.lock().get_or_insert_with(text);
+    }
+
+    pub fn take(&self) -> Option<String> {
+        self.0.lock().take()
+    }
+}
+
+#[async_trait]
+impl TableProvider for TopicTable {
+    fn schema(&self) -> SchemaRef {
+        columns::schema(&self.snapshot.time_zone)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::Base
+    }
+
+    /// DataFusion checks each condition again, so the nodes may return more than what matches.
+    fn supports_filters_pushdown(
+        &self,
+        filters: &[&Expr],
+    ) -> PlanResult<Vec<TableProviderFilterPushDown>> {
+        Ok(vec![TableProviderFilterPushDown::Inexact; filters.len()])
+    }
+
+    async fn scan(
+        &self,
+        session: &dyn Session,
+        projection: Option<&Vec<usize>>,
+        filters: &[Expr],
+        _limit: Option<usize>,
+    ) -> PlanResult<Arc<dyn ExecutionPlan>> {
+        let schema = project_schema(&self.schema(), projection)?;
+        Ok(Scan::plan(session, &self.snapshot, &self.name, filters, Rows::Events, schema).await?)
+    }
+}

@@ -1,0 +1,168 @@
+//! Reads a scan's part of one partition, page by page. The client library retries each call, so a
+//! new leader goes on at the same offset.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{Stream, stream};
+use quipu_client::{ConsumedRecord, ErrorCode, FetchOptions, FindOptions, Position};
+use quipu_client::{ReadError, ReadKeyOptions, Sought, TopicPartition};
+
+use super::Scan;
+use super::pushdown::Index;
+use crate::error::{Result, SqlError};
+
+/// How long one call waits for an index that lags, or for an open transaction.
+const WAIT: Duration = Duration::from_millis(500);
+
+type Page = Vec<ConsumedRecord>;
+
+struct Reader {
+    scan: Arc<Scan>,
+    partition: u32,
+    /// What is left to read.
+    offsets: Range<u64>,
+    step: Step,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    FindIds,
+    ReadKey { number: usize, after_version: u64 },
+    SeekTime,
+    Filter,
+    Fetch,
+}
+
+/// The records of each key come in their order.
+pub fn pages(scan: Arc<Scan>, partition: u32) -> impl Stream<Item = Result<Page>> {
+    let (stored, wanted) = (&scan.offsets[partition as usize], &scan.pushdown.offsets);
+    let offsets = stored.start.max(wanted.start)..stored.end.min(wanted.end);
+    let step = match scan.pushdown.index {
+        Some((Index::Id, _)) => Step::FindIds,
+        Some((Index::Key, _)) => Step::ReadKey { number: 0, after_version: 0 },
+        None => Step::SeekTime,
+    };
+    stream::try_unfold(Reader { scan, partition, offsets, step }, move |mut reader| async move {
+        while !reader.offsets.is_empty() {
+            let offsets = reader.offsets.clone();
+            let mut page = reader.step().await.map_err(|error| {
+                let SqlError { state, message } = error.into();
+                state.error(format!("{}/{partition}: {message}", reader.scan.topic))
+            })?;
+            page.retain(|record| offsets.contains(&record.offset));
+            if !page.is_empty() {
+                return Ok(Some((page, reader)));
+            }
+        }
+        Ok(None)
+    })
+}
+
+impl Reader {
+    async fn step(&mut self) -> Result<Page, ReadError> {
+        let scan = &self.scan.clone();
+        let sought = scan.pushdown.index.as_ref().map_or(&[][..], |(_, values)| values);
+        match self.step {
+            Step::FindIds if !sought.is_empty() => return self.find(scan, sought).await,
+            Step::ReadKey { number, after_version } if number < sought.len() => {
+                return self.read_key(scan, &sought[number], number, after_version).await;
+            }
+            Step::FindIds | Step::ReadKey { .. } => self.offsets.start = self.offsets.end,
+            Step::SeekTime => {
+                if let Some(time) = scan.pushdown.timestamp_ms_min.map(Position::EventTime) {
+                    let found =
+                        scan.snapshot.client.list_offsets(&scan.topic, self.partition, time);
+                    self.offsets.start = self.offsets.start.max(found.await?.offset);
+                }
+                self.step =
+                    if scan.pushdown.filter.is_empty() { Step::Fetch } else { Step::Filter };
+            }
+            Step::Filter | Step::Fetch => return self.fetch(scan).await,
+        }
+        Ok(Page::new())
+    }
+
+    async fn find(&mut self, scan: &Scan, ids: &[String]) -> Result<Page, ReadError> {
+        let ids = Vec::from_iter(ids.iter().map(|id| Sought::Id(id.clone().into())));
+        let options = FindOptions { offset: self.offsets.start, max_wait: WAIT, ..<_>::default() };
+        let partition = TopicPartition::new(&scan.topic, self.partition);
+        let found = scan.snapshot.client.find(&partition, &ids, &options).await?;
+        // Without a record the page was not full, so a scan reads what the index still lacks.
+        if found.records.is_empty() {
+            self.step = Step::SeekTime;
+        }
+        self.offsets.start = self.offsets.start.max(found.next_offset);
+        Ok(found.records)
+    }
+
+    /// Each partition is asked, because a producer may have put a key into any.
+    async fn read_key(
+        &mut self,
+        scan: &Scan,
+        key: &str,
+        number: usize,
+        after_version: u64,
+    ) -> Result<Page, ReadError> {
+        let partition = Some(self.partition);
+        let options = ReadKeyOptions { after_version, partition, ..<_>::default() };
+        let (page, next) =
+            match scan.snapshot.client.read_key(&scan.topic, key.to_owned(), options).await {
+                Ok(page) => {
+                    let is_past =
+                        page.records.last().is_some_and(|it| it.record.offset >= self.offsets.end);
+                    let next = page.next_after().filter(|_| !is_past);
+                    (page.records.into_iter().map(|it| it.record).collect(), next)
+                }
+                Err(ReadError::KeyGone { version }) if version > after_version => {
+                    (Page::new(), Some(version))
+                }
+                Err(ReadError::Call(error))
+                    if error.is(ErrorCode::KeysNotIndexed) && (number, after_version) == (0, 0) =>
+                {
+                    self.step = Step::SeekTime;
+                    return Ok(Page::new());
+                }
+                Err(error) => return Err(error),
+            };
+        let number = number + usize::from(next.is_none());
+        self.step = Step::ReadKey { number, after_version: next.unwrap_or(0) };
+        Ok(page)
+    }
+
+    async fn fetch(&mut self, scan: &Scan) -> Result<Page, ReadError> {
+        let (client, topic) = (&scan.snapshot.client, scan.topic.as_str());
+        let (partition, offset) = (self.partition, self.offsets.start);
+        let options = FetchOptions { min_bytes: 1, max_wait: WAIT, ..<_>::default() };
+        let fetched = if self.step == Step::Filter {
+            client.fetch_where((topic, partition), offset, &scan.pushdown.filter, options).await
+        } else {
+            client.fetch(topic, partition, offset, options).await
+        };
+        match fetched {
+            Ok(fetched) => {
+                self.offsets.start = fetched.next_offset;
+                return Ok(fetched.records);
+            }
+            Err(ReadError::OffsetOutOfRange { log_start_offset, .. })
+                if offset < log_start_offset =>
+            {
+                scan.snapshot.warning.note(
+                    topic,
+                    partition,
+                    offset,
+                    "it was deleted during the query",
+                );
+                self.offsets.start = log_start_offset;
+            }
+            // An event can exceed a filter's limits, which a plain read does not have.
+            Err(ReadError::Call(error)) if self.step == Step::Filter && !error.retriable => {
+                tracing::info!(topic, partition, offset, %error, "a scan goes on without its filter");
+                self.step = Step::Fetch;
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(Page::new())
+    }
+}

@@ -1,0 +1,164 @@
+//! The operator that reads a topic. It holds a few pages at a time, whatever the topic's size.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+use datafusion::arrow::array::RecordBatch;
+use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::catalog::Session;
+use datafusion::common::stats::Precision;
+use datafusion::common::tree_node::TreeNodeRecursion;
+use datafusion::common::{Result as PlanResult, Statistics};
+use datafusion::datasource::source::{DataSource, DataSourceExec};
+use datafusion::execution::{SendableRecordBatchStream, TaskContext};
+use datafusion::logical_expr::Expr;
+use datafusion::physical_expr::projection::ProjectionExprs;
+use datafusion::physical_expr::{EquivalenceProperties, PhysicalExpr};
+use datafusion::physical_plan::metrics::{ExecutionPlanMetricsSet, MetricBuilder};
+use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
+use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan, Partitioning};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, stream};
+use quipu_client::{ConsumedRecord, EventReader};
+
+use super::{Pushdown, Snapshot, columns, reader, state};
+use crate::error::Result;
+use crate::limits;
+
+#[derive(Debug)]
+pub struct Scan {
+    pub snapshot: Arc<Snapshot>,
+    pub topic: String,
+    /// By partition.
+    pub offsets: Vec<Range<u64>>,
+    pub pushdown: Pushdown,
+    pub schema: SchemaRef,
+    rows: Rows,
+    /// The streams that share the partitions.
+    stream_count: usize,
+    metrics: ExecutionPlanMetricsSet,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Rows {
+    Events,
+    States { at_ms: i64 },
+}
+
+#[derive(Debug)]
+struct Source(Arc<Scan>);
+
+impl Scan {
+    pub async fn plan(
+        session: &dyn Session,
+        snapshot: &Arc<Snapshot>,
+        name: &str,
+        filters: &[Expr],
+        rows: Rows,
+        schema: SchemaRef,
+    ) -> Result<Arc<dyn ExecutionPlan>> {
+        let topic = snapshot.topic(name).await?;
+        let pushdown = Pushdown::new(&topic, if snapshot.pushes_down { filters } else { &[] });
+        Ok(DataSourceExec::from_data_source(Source(Arc::new(Self {
+            snapshot: snapshot.clone(),
+            topic: name.into(),
+            offsets: topic.offsets(&snapshot.client).await?.clone(),
+            stream_count: pushdown.partitions.len().clamp(1, session.config().target_partitions()),
+            pushdown,
+            schema,
+            rows,
+            metrics: ExecutionPlanMetricsSet::new(),
+        }))))
+    }
+
+    fn read(
+        self: Arc<Self>,
+        partition: u32,
+        task: &TaskContext,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        match self.rows {
+            Rows::States { at_ms } => state::batches(self, partition, at_ms, task).boxed(),
+            Rows::Events => reader::pages(self.clone(), partition)
+                .and_then(move |it| self.clone().batch(it))
+                .boxed(),
+        }
+    }
+
+    async fn batch(self: Arc<Self>, page: Vec<ConsumedRecord>) -> Result<RecordBatch> {
+        let mut names = self.schema.fields().iter().map(|field| field.name().as_str());
+        let reader = match names.all(|name| columns::OF_RECORD.contains(&name)) {
+            true => EventReader::default(),
+            false => self.snapshot.client.event_reader(&self.topic, &page).await?,
+        };
+        let events = Vec::from_iter(page.iter().map(|record| reader.event(record)));
+        let batch = columns::of_events(&self.schema, &events);
+        if let Some((event, why)) = events.iter().find_map(|it| Some((it, it.error()?))) {
+            self.snapshot.warning.note(&self.topic, event.partition, event.record.offset, why);
+        }
+        batch
+    }
+}
+
+impl DataSource for Source {
+    fn open(&self, number: usize, task: Arc<TaskContext>) -> PlanResult<SendableRecordBatchStream> {
+        let scan = self.0.clone();
+        let own =
+            scan.pushdown.partitions.clone().into_iter().skip(number).step_by(scan.stream_count);
+        // With two partitions, the nodes read one while this stream decodes the other.
+        let concurrency = if scan.pushdown.index.is_some() { limits::LOOKUPS_MAX } else { 2 };
+        let rows = MetricBuilder::new(&scan.metrics).output_rows(number);
+        let batches = stream::iter(own)
+            .flat_map_unordered(concurrency, move |partition| scan.clone().read(partition, &task))
+            .inspect_ok(move |batch| rows.add(batch.num_rows()));
+        Ok(Box::pin(RecordBatchStreamAdapter::new(self.0.schema.clone(), batches.err_into())))
+    }
+
+    fn fmt_as(&self, _: DisplayFormatType, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "topic={}, {}", self.0.topic, self.0.pushdown)
+    }
+
+    fn output_partitioning(&self) -> Partitioning {
+        Partitioning::UnknownPartitioning(self.0.stream_count)
+    }
+
+    fn eq_properties(&self) -> EquivalenceProperties {
+        EquivalenceProperties::new(self.0.schema.clone())
+    }
+
+    /// The estimate lets a join keep its smaller side in memory.
+    fn partition_statistics(&self, number: Option<usize>) -> PlanResult<Arc<Statistics>> {
+        let all: u64 = self.0.offsets.iter().map(|it| it.end - it.start).sum();
+        let rows =
+            usize::try_from(all).unwrap_or(usize::MAX) / number.map_or(1, |_| self.0.stream_count);
+        Ok(Arc::new(
+            Statistics::new_unknown(&self.0.schema).with_num_rows(Precision::Inexact(rows)),
+        ))
+    }
+
+    fn metrics(&self) -> ExecutionPlanMetricsSet {
+        self.0.metrics.clone()
+    }
+
+    fn with_fetch(&self, _: Option<usize>) -> Option<Arc<dyn DataSource>> {
+        None
+    }
+
+    fn fetch(&self) -> Option<usize> {
+        None
+    }
+
+    fn try_swapping_with_projection(
+        &self,
+        _: &ProjectionExprs,
+    ) -> PlanResult<Option<Arc<dyn DataSource>>> {
+        Ok(None)
+    }
+
+    fn apply_expressions(
+        &self,
+        _: &mut dyn FnMut(&Arc<dyn PhysicalExpr>) -> PlanResult<TreeNodeRecursion>,
+    ) -> PlanResult<TreeNodeRecursion> {
+        Ok(TreeNodeRecursion::Continue)
+    }
+}

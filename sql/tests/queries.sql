@@ -1,0 +1,80 @@
+SELECT count(*) FROM flights;
+SELECT COUNT(*) AS count, AVG(delay) AS avg_delay FROM departures e
+  WHERE e.flight = 1 AND e.event->>'origin' = 'JFK'
+    AND e.timestamp >= '2013-01-02' AND e.timestamp <= '2013-01-03';
+SELECT * FROM flights WHERE key = 'N730MQ' ORDER BY "offset";
+SELECT *, key FROM flights WHERE id = '13b17c6a-4a4b-5c72-af24-415fea12ec96';
+SELECT type, count(*), avg((data->>'dep_delay_min')::int) FROM flights GROUP BY 1 ORDER BY 1;
+SELECT partition, min("offset"), max("offset"), max(timestamp) FROM flights GROUP BY 1 ORDER BY 1;
+SELECT id FROM flights WHERE partition IN (1, 4) AND "offset" BETWEEN 10 AND 14 ORDER BY id;
+SELECT count(DISTINCT key), count(key), count(*) FILTER (WHERE type LIKE '%cancelled') FROM flights;
+SELECT carrier, count(*) FROM departures GROUP BY 1 HAVING avg(delay) > 5 ORDER BY count DESC, 1;
+SELECT origin, carrier, sum(delay) FROM departures GROUP BY ROLLUP (origin, carrier) ORDER BY 1, 2;
+SELECT origin, round(avg(delay)::numeric, 2), stddev(delay) FROM departures GROUP BY 1 ORDER BY 1;
+SELECT percentile_cont(0.9) WITHIN GROUP (ORDER BY delay) FROM departures;
+SELECT string_agg(origin, ',' ORDER BY timestamp), array_agg(flight ORDER BY timestamp)
+  FROM departures WHERE aircraft = 'N730MQ';
+SELECT date_trunc('day', timestamp), count(*) FROM flights GROUP BY 1 ORDER BY 1;
+SELECT timestamp::date, count(*) FROM flights GROUP BY 1 ORDER BY 1;
+SELECT extract(dow FROM timestamp) d, extract(hour FROM timestamp) h, count(*) FROM flights
+  GROUP BY d, h ORDER BY d, h;
+SELECT to_char(timestamp, 'YYYY-MM-DD HH24:MI'), timestamp::timestamp FROM flights
+  WHERE key = 'N730MQ' ORDER BY 1;
+SELECT time_bucket('6 hours', timestamp) AS time, count(*) FROM flights GROUP BY 1 ORDER BY 1;
+SELECT time_bucket(interval '1 week', timestamp), count(*) FROM flights GROUP BY 1 ORDER BY 1;
+SELECT floor(extract(epoch from timestamp)/300)*300 AS "time", origin AS metric, avg(delay)
+  FROM departures WHERE timestamp BETWEEN '2013-01-02T10:00:00.5Z' AND '2013-01-02T12:00:00Z'
+  GROUP BY 1, 2 ORDER BY 1, 2;
+SELECT count(*) FROM flights WHERE timestamp > date '2013-01-07' AND timestamp < now();
+SELECT count(*) FROM flights
+  WHERE timestamp < timestamptz '2013-01-02 00:00:00-05' + interval '90 minutes';
+SELECT max(timestamp) - min(timestamp) FROM flights;
+SELECT timestamp - (event->>'scheduled')::timestamptz FROM departures WHERE delay > 300 ORDER BY 1;
+SELECT a.data->'at'->>'state' AS state, count(*) FROM departures d
+  LEFT JOIN airports a ON a.key = d.origin GROUP BY 1 ORDER BY 1;
+SELECT a.type, b.type, count(*) FROM flights a JOIN flights b ON b.headers->>'ce_causationid' = a.id
+  GROUP BY 1, 2 ORDER BY 1, 2;
+SELECT key, (SELECT count(*) FROM departures d WHERE d.origin = a.key) AS n FROM airports a
+  ORDER BY 1;
+SELECT DISTINCT origin FROM departures d
+  WHERE NOT EXISTS (SELECT 1 FROM airports a WHERE a.key = d.origin);
+SELECT count(*) FROM flights WHERE key IN (SELECT aircraft FROM departures WHERE delay > 200);
+SELECT flight FROM departures WHERE delay = (SELECT max(delay) FROM departures);
+SELECT row_number() OVER w, lag(type) OVER w, timestamp - lag(timestamp) OVER w AS gap FROM flights
+  WHERE key = 'N730MQ' WINDOW w AS (ORDER BY "offset") ORDER BY 1;
+SELECT timestamp, avg(delay) OVER (ORDER BY timestamp ROWS 2 PRECEDING) FROM departures
+  WHERE aircraft = 'N730MQ' ORDER BY 1;
+WITH ranked AS (SELECT origin, delay, rank() OVER (PARTITION BY origin ORDER BY delay DESC)
+  FROM departures) SELECT * FROM ranked WHERE rank <= 2 ORDER BY 1, 2;
+SELECT DISTINCT ON (key) key, type FROM flights WHERE key LIKE 'N73%' ORDER BY key, "offset" DESC;
+SELECT origin FROM departures EXCEPT SELECT key FROM airports UNION ALL SELECT 'none' ORDER BY 1;
+SELECT id FROM flights ORDER BY timestamp DESC, id LIMIT 5 OFFSET 3;
+SELECT CASE WHEN delay > 15 THEN 'late' ELSE 'on time' END, count(*) FROM departures
+  GROUP BY 1 ORDER BY 1;
+SELECT data->'runways', data->'runways'->>-1, data #>> '{runways,0}', data #> '{at}', data->'no',
+  jsonb_array_length(data->'runways'), jsonb_typeof(data->'at') FROM airports ORDER BY key;
+SELECT count(*) FROM flights WHERE data @> '{"carrier": "UA"}' AND data ? 'dep_delay_min';
+SELECT count(*) FROM flights WHERE data->>'flight' = '1545' OR data->>'dep_delay_min' IS NULL;
+SELECT count(*) FROM departures WHERE carrier = ANY('{UA,AA}') AND origin <> ALL(ARRAY['JFK']);
+SELECT lower(key) || '!', split_part(source, '/', 3), substring(id, 1, 8), coalesce(subject, '-')
+  FROM flights WHERE key ~ '^N730' AND type ILIKE '%DEPARTED' ORDER BY id;
+SELECT 7 / 2, 7 % 2, 2.7::int, 2 ^ 3, '1.1'::float, NULL, 1, 1, true;
+SELECT key::text, partition::bigint FROM airports ORDER BY key;
+SELECT lower(key) AS key, key FROM airports ORDER BY 1;
+WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 4) SELECT sum(i) FROM n;
+SELECT n, count(f.id) FROM generate_series(0, 7) AS n LEFT JOIN flights f ON f.partition = n
+  GROUP BY 1 ORDER BY 1;
+SELECT timestamp AT TIME ZONE 'America/New_York' AS local FROM airports;
+SELECT count(*) FROM flights WHERE now() - timestamp < interval '1 day'
+  OR timestamp - timestamptz '2013-01-01 00:00' BETWEEN interval '2 days' AND '50 hours';
+SELECT count(*) FROM flights
+  WHERE timestamp >= date '2013-01-02' + interval '18 hours' AND timestamp < '2013-01-03 10:00';
+SELECT extract(epoch FROM span), extract(day FROM span), date_part('hour', span) / 4
+  FROM (SELECT max(timestamp) - min(timestamp) AS span FROM flights) t;
+SELECT extract(second FROM timestamp '2013-01-01 00:00:01.5'), '\x41ff'::bytea,
+  to_date('01/02/2013', 'DD/MM/YYYY'), interval '1 day' > interval '25:00';
+SELECT count(*) FROM airports WHERE key IN ('JFK', 'EWR') AND key NOT IN ('JFK', NULL);
+SELECT count(*) FROM departures WHERE origin NOT IN (SELECT key FROM airports);
+SELECT count(*) FROM flights WHERE partition NOT IN (SELECT (data->>'no')::int FROM airports);
+SELECT date_bin('1 day', timestamp, '2013-01-01') FROM airports;
+SELECT id FROM flights ORDER BY id OFFSET '2' FETCH FIRST 2 ROWS ONLY;

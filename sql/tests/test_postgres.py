@@ -1,0 +1,54 @@
+"""The same queries give the same columns and rows here and in PostgreSQL."""
+
+import json
+from datetime import UTC, datetime
+from decimal import Decimal
+from pathlib import Path
+
+import pytest
+
+from conftest import VIEW
+from servers import COLUMNS, postgres
+
+QUERIES = (Path(__file__).parent / "queries.sql").read_text().split(";\n")[:-1]
+
+
+@pytest.fixture(scope="module")
+def reference(cluster):
+    with postgres() as connection:
+        for topic in "flights", "airports":
+            connection.execute(f"CREATE TABLE {topic} ({COLUMNS})")
+            with connection.cursor().copy(f"COPY {topic} FROM STDIN") as copy:
+                for record in cluster.lines("read", topic):
+                    copy.write_row(row_of(record))
+        connection.execute(VIEW)
+        connection.execute("""CREATE FUNCTION time_bucket(interval, timestamptz)
+            RETURNS timestamptz RETURN date_bin($1, $2, '2000-01-03T00:00:00Z')""")
+        yield connection
+
+
+def row_of(record):
+    headers = dict(record["headers"])
+    time = datetime.fromtimestamp(record["timestamp_ms"] / 1000, UTC)
+    attributes = [headers.get(f"ce_{name}") for name in ("id", "type", "source", "subject")]
+    position = record["partition"], record["offset"], time, record["key"]
+    return *position, *attributes, json.dumps(headers), record["value"]
+
+
+def answer(connection, query, binary=False):
+    cursor = connection.execute(query, binary=binary)
+    rounded = [
+        [round(float(it), 7) if isinstance(it, float | Decimal) else it for it in row]
+        for row in cursor
+    ]
+    return [column.name for column in cursor.description], rounded
+
+
+@pytest.mark.parametrize("query", QUERIES, ids=range(len(QUERIES)))
+def test_a_query_has_the_rows_of_postgres(sql, reference, query):
+    for zone, pushes_down, binary in ("UTC", "on", False), ("Asia/Kolkata", "off", True):
+        reference.execute(f"SET TIME ZONE '{zone}'")
+        sql.execute(f"SET TIME ZONE '{zone}'; SET enable_pushdown = {pushes_down}")
+        expected = answer(reference, query)
+        assert expected[1]
+        assert answer(sql, query, binary) == expected, (query, zone)

@@ -1,0 +1,173 @@
+"""What a query sees, its limits, views, and who may read."""
+
+import socket
+import struct
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+import pytest
+from confluent_kafka import Producer
+from psycopg import errors
+
+from cluster import AIRCRAFT, Cluster, until
+from servers import connect, port_of, rows, server
+
+ENDLESS = "SELECT sum(n % 7) FROM generate_series(1, 1000000000000) AS t(n)"
+
+
+def test_a_killed_leader_and_later_appends_change_no_result(cluster, sql):
+    topic, count = cluster.topic(1, keys=""), 4_000
+    # More than the sockets hold, so the scan waits for its reader.
+    cluster.quipu("append", topic, input=f'"{"x" * 16_000}"\n' * count)
+    cluster.quipu("partition", "move-leader", topic, 0, "--to", 2)
+    stream = sql.cursor().stream(f'SELECT offset, data FROM "{topic}"')
+    offsets = [next(stream)[0]]
+    with cluster.killed(1):
+        cluster.quipu("append", topic, input="1")
+        offsets += [offset for offset, _ in stream]
+        assert offsets == list(range(count))
+        assert rows(sql, f'SELECT data FROM "{topic}" WHERE offset >= {count}') == [(1,)]
+
+
+def test_a_query_waits_for_an_open_transaction_and_sees_no_aborted_event(cluster, sql):
+    topic, address = cluster.topic(1), f"127.0.0.1:{cluster.nodes()[0]['kafka_port']}"
+    producer = Producer({"bootstrap.servers": address, "transactional.id": topic})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce(topic, "1", "a")
+    producer.flush()
+    cluster.quipu("append", topic, "--key", "b", input="2")
+    with pytest.raises(errors.QueryCanceled):
+        sql.execute(f'SET statement_timeout = 500; SELECT data FROM "{topic}"')
+    sql.execute("RESET statement_timeout")
+    producer.abort_transaction()
+    for condition in "true", "key IN ('a', 'b')", "key <> 'c'":
+        assert rows(sql, f'SELECT data FROM "{topic}" WHERE {condition}') == [(2,)]
+
+
+def test_the_states_are_those_of_the_command_line(cluster, sql):
+    states = dict(rows(sql, "SELECT key, data FROM state('flights', %s)", ["2013-01-04"]))
+    earlier = rows(sql, "SELECT DISTINCT key FROM flights WHERE timestamp <= '2013-01-04'")
+    assert set(states) == {key for (key,) in earlier} - {None}
+    for key in AIRCRAFT, min(states), max(states):
+        [printed] = cluster.lines("state", "flights", "--key", key, "--at", "2013-01-04")
+        assert states[key] == printed["state"]
+
+
+def test_data_that_is_not_json_is_a_string_with_a_warning(cluster, sql):
+    topic, notices = cluster.topic(1), []
+    cluster.quipu("append", topic, input="placed")
+    sql.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    assert rows(sql, f"""SELECT data, data #>> '{{}}' FROM "{topic}" """) == [("placed",) * 2]
+    assert rows(sql, f"""SELECT 1 FROM "{topic}" WHERE data->>'a' = 'b'""") == []
+    assert notices == [f"the event at offset 0 of {topic}/0: its data is not JSON"] * 2
+
+
+def test_views_are_shared_replaced_and_dropped(cluster, sql):
+    sql.execute("CREATE VIEW one (a) AS SELECT 'x''''y'; CREATE VIEW two AS SELECT a FROM one")
+    assert cluster.lines("sql", "SELECT * FROM two") == [{"a": "x''y"}]
+    with pytest.raises(errors.ProgramLimitExceeded):
+        sql.execute("CREATE OR REPLACE VIEW one AS SELECT a FROM two")
+    cluster.quipu("sql", "CREATE OR REPLACE VIEW one AS SELECT 2 AS a")
+    assert rows(sql, "SELECT * FROM two") == [(2,)]
+    sql.execute("DROP VIEW one, two; DROP VIEW IF EXISTS one")
+    with pytest.raises(errors.UndefinedTable):
+        sql.execute("SELECT * FROM two")
+
+
+@pytest.mark.parametrize(
+    ("statement", "state"),
+    [
+        ("INSERT INTO flights (key) VALUES ('a')", "25006"),
+        ("SELECT 1 INTO made", "25006"),
+        ("DROP TABLE flights", "25006"),
+        ("COPY flights FROM 'a.csv'", "25006"),
+        ("CREATE EXTERNAL TABLE t (a int) STORED AS PARQUET LOCATION 'a'", "25006"),
+        ("COPY flights TO 'a.csv'", "42501"),
+        ("EXPLAIN ANALYZE COPY flights TO 'a.csv'", "0A000"),
+        ("SELECT * FROM '.quipu/cluster.json'", "42P01"),
+        ("SET datafusion.runtime.memory_limit = '9G'", "42704"),
+        ("CREATE VIEW flights AS SELECT 1", "42P07"),
+        ("BEGIN ISOLATION LEVEL SERIALIZABLE", "0A000"),
+        ("SELECT key FROM flights FULL JOIN airports USING (key)", "0A000"),
+        ("SELECT 1 FROM flights WHERE 'a' NOT IN (SELECT key FROM airports)", "0A000"),
+        ("SELECT 1 FROM flights WHERE NOT (key IN (SELECT NULL) AND id > '')", "0A000"),
+        ("SELECT 1 FROM flights f WHERE EXISTS (SELECT count(*) WHERE f.key = '')", "0A000"),
+        ("SELECT key FROM flights EXCEPT ALL SELECT key FROM airports", "0A000"),
+        ("SELECT 'a' SIMILAR TO '%'", "0A000"),
+        ("SELECT true IS DISTINCT FROM true AND false", "0A000"),
+        ("SELECT 1 FROM flights TABLESAMPLE BERNOULLI (0)", "0A000"),
+        ("SELECT nothing FROM flights", "42703"),
+        ("SELECT key::int FROM airports", "22P02"),
+        ("SELECT " + "1+" * 15_000 + "1", "54000"),
+        ("SELECT " + "1+" * 400_000 + "1", "54000"),
+        ("SELECT " + "(" * 5_000, "42601"),
+        (f"SET statement_timeout = '200ms'; {ENDLESS}", "57014"),
+    ],
+    ids=lambda text: text[:30],
+)
+def test_a_refusal_has_its_code_and_keeps_the_connection(sql, statement, state):
+    with pytest.raises(psycopg.Error) as raised:
+        sql.execute(statement)
+    assert raised.value.sqlstate == state, raised.value
+    sql.execute("RESET ALL")
+    assert rows(sql, "SELECT 1") == [(1,)]
+
+
+@pytest.mark.parametrize(
+    ("message", "state"), [(b"Q\x7f\0\0\0", b"54000"), (b"B\0\0\0\6\0\0", b"08P01")]
+)
+def test_a_huge_or_malformed_message_is_refused(cluster, message, state):
+    with socket.create_connection(("127.0.0.1", port_of(cluster)), 60) as peer:
+        peer.sendall(struct.pack("!ihh", 16, 3, 0) + b"user\0a\0\0" + message)
+        assert state in peer.makefile("rb").read()
+
+
+def test_a_query_can_be_cancelled(sql):
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(sql.execute, ENDLESS)
+        until(lambda: running.done() or sql.cancel_safe())
+    assert "user request" in str(running.exception())
+
+
+def test_a_query_spills_or_fails_within_the_limits(cluster):
+    wide = "(SELECT lpad(n::text, 100) AS t FROM generate_series(1, 500000) AS s(n))"
+    with (
+        server(cluster, "--query-memory-mib=32", "--connections=1") as (port, _),
+        connect(port) as sql,
+    ):
+        plan = str(rows(sql, f"EXPLAIN ANALYZE SELECT t FROM {wide} ORDER BY t DESC"))
+        assert "spilled_rows=500" in plan
+        with pytest.raises(errors.OutOfMemory):
+            sql.execute(f"SELECT count(*) FROM {wide} a JOIN {wide} b USING (t)")
+        with pytest.raises(psycopg.OperationalError, match="too many connections"):
+            connect(port)
+    with (
+        server(cluster, "--query-seconds=1") as (port, _),
+        connect(port) as sql,
+        pytest.raises(errors.QueryCanceled),
+    ):
+        sql.execute(f"SET statement_timeout = 0; {ENDLESS}")
+
+
+def test_a_user_reads_only_what_her_rules_allow(tmp_path):
+    secrets = {"QUIPU_NEW_PASSWORD": "pässword", "QUIPU_PASSWORD": "pässword"}
+    with Cluster(tmp_path, "--secure", "--sql", **secrets) as cluster:
+        for topic in "mine", "theirs":
+            cluster.quipu("append", cluster.topic(1, topic), input="1")
+            cluster.quipu("sql", f"CREATE VIEW of_{topic} AS SELECT data FROM {topic}")
+        cluster.quipu("user", "add", "ann")
+        cluster.quipu("acl", "add", "ann", "consumer", "topic:mine", "topic:_sql_views")
+        token, port = cluster.quipu("token", "add", "ann").strip(), port_of(cluster)
+        assert cluster.lines("sql", "SELECT * FROM of_mine", "--user=ann") == [{"data": 1}]
+        for secret in "pässword", token:
+            tls = {"sslmode": "verify-full", "sslrootcert": cluster.authority}
+            with connect(port, password=secret, **tls) as sql:
+                assert rows(sql, "SELECT * FROM of_mine") == [(1,)]
+                assert "theirs" not in str(rows(sql, "SELECT * FROM information_schema.tables"))
+                for source in "theirs", "of_theirs", "state('theirs')", "mine; DROP VIEW of_mine":
+                    with pytest.raises(errors.InsufficientPrivilege):
+                        sql.execute(f"SELECT count(*) FROM {source}")
+        for login in {"password": "wrong"}, {"password": token, "sslmode": "disable"}, {}:
+            with pytest.raises(psycopg.OperationalError, match="password|TLS"):
+                connect(port, **login)
