@@ -9,7 +9,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
   test-http sim zoo bench bench-http bench-peers bench-plan bench-transactions microbench \
-  bench-compaction fmt lint verify
+  bench-compaction bench-sql sql test-sql fmt lint verify
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
@@ -24,8 +24,12 @@ build: deps ## release binaries: quipud (node) and quipu (command line)
 dist: deps ## the same with full link-time optimisation, for packages and benchmarks
 	cargo build --locked --profile dist --package quipud --package quipu --bins
 
+sql: deps ## target/dist/quipu-sql, optimised; it takes longer than the other two
+	cd sql && env -u CARGO_TARGET_DIR cargo build --locked --release
+	install -D target/sql/release/quipu-sql $(TARGET_DIR)/dist/quipu-sql
+
 package: export QUIPU_DEPS_PACKAGE = 1
-package: dist ## target/package: a .deb and a .tar.gz with both programs
+package: dist sql ## target/package: a .deb and a .tar.gz with all programs
 	bash scripts/package/build.sh $(TARGET_DIR)/dist
 
 # Dev builds: they compile in less than half the time, and `make test` reuses them.
@@ -73,6 +77,10 @@ test-http: deps ## the HTTP API, its clients and the console; ARGS go to pytest
 	cargo build --locked --workspace --bins
 	QUIPU_BIN=$(TARGET_DIR)/debug bash scripts/scenes.sh $(ARGS)
 
+test-sql: deps ## quipu-sql beside PostgreSQL, and with its clients; ARGS go to pytest
+	cargo build --locked --workspace --bins
+	QUIPU_BIN=$(TARGET_DIR)/debug bash scripts/sql.sh $(ARGS)
+
 sim: deps ## simulate a cluster under faults; ARGS go to quipu-sim
 	cargo sim $(ARGS)
 
@@ -114,6 +122,9 @@ bench-transactions: $(if $(BINARIES),,dist) ## transactions on Quipu and Kafka, 
 bench-compaction: $(if $(BINARIES),,dist) ## compaction on Quipu and Kafka, about ten minutes
 	python3 -B scripts/peers/compaction_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
 
+bench-sql: $(if $(BINARIES),,dist sql) ## five queries on Quipu and PostgreSQL
+	QUIPU_BIN=$(or $(BINARIES),$(TARGET_DIR)/dist) bash scripts/sql.sh --bench $(ARGS)
+
 bench-plan: $(if $(BINARIES),,dist) ## the error of `quipu plan` on ten loads, about five minutes
 	python3 -B scripts/plan $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
 
@@ -122,6 +133,7 @@ microbench: deps ## micro-benchmarks of single functions
 
 fmt: deps ## format all sources
 	cargo fmt --all
+	cd sql && cargo fmt
 
 lint: deps ## clippy on everything, warnings are errors
 	cargo clippy --locked --workspace --all-targets -- -D warnings

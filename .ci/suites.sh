@@ -32,7 +32,11 @@ readonly SUITES=(
   "upgrade-5619c34 full  -"
   "strict-sim      full  -"
 )
-readonly SUITE_NAMES=("${SUITES[@]%% *}")
+readonly SUITE_NAMES=("${SUITES[@]%% *}" sql)
+
+# The suite `sql` compiles DataFusion, so it has a rule of its own: see sql_if_due.
+readonly SQL_PATHS='^(sql|client/src|proto|lib/(cel|event|tls))/|sql(_server)?\.(md|rs|sh)$'
+readonly SQL_SECONDS_COLD=1200 SQL_SECONDS_WARM=360
 
 # The suites that a change selects get this many seconds, less those of the suite in rotation.
 readonly SUITE_SECONDS_MAX=420
@@ -80,6 +84,20 @@ choose_suites() {
   echo "suites    ${chosen[*]}"
 }
 
+# Runs the suite if its files have changed, and for every tenth commit, while there is time.
+sql_if_due() {
+  local seconds=$SQL_SECONDS_COLD
+  [ ! -e target/sql/debug/quipu-sql ] || seconds=$SQL_SECONDS_WARM
+  if ((SEED / 1000 % 10)) && [ -e .git ] && ! grep -qE "$SQL_PATHS" <<<"$(changed_files)"; then
+    echo "its files did not change"
+    exit "$CANNOT_RUN"
+  elif ((SECONDS + seconds > CHECK_SECONDS_MAX)); then
+    echo "it is due, but it takes too long; .ci/run sql"
+    exit "$CANNOT_RUN"
+  fi
+  suite_sql
+}
+
 name_suites() {
   local name
   for name in "$@"; do
@@ -93,6 +111,11 @@ name_suites() {
 
 suite_fuzz() {
   bash scripts/fuzz.sh $((SEED % 999999999 + 1))
+}
+
+suite_sql() {
+  bash scripts/sql.sh --lint
+  env SEED="$SEED" QUIPU_BIN="$BIN" bash scripts/sql.sh
 }
 
 suite_rustdoc() {

@@ -25,6 +25,11 @@ make_tree() {
   for name in quipu quipud; do
     strip -o "$tree/bin/$name" "$PROGRAMS/$name"
   done
+  if [ -e "$PROGRAMS/quipu-sql" ]; then
+    strip -o "$tree/bin/quipu-sql" "$PROGRAMS/quipu-sql"
+  else
+    echo "package: without quipu-sql, which is not in $PROGRAMS"
+  fi
   "$PROGRAMS/quipu" man "$share/man/man1"
   "$PROGRAMS/quipud" --generate man >"$share/man/man8/quipud.8"
   gzip -9n "$share"/man/man?/*

@@ -8,7 +8,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 # Prints the folder of each crate from elsewhere.
 crate_folders() {
-  cargo tree --locked --package quipu --package quipud --edges normal,no-proc-macro \
+  cargo tree --locked "$@" --edges normal,no-proc-macro \
     --prefix none --format '{p}' |
     awk 'NF == 2 { print "/" $1 "-" substr($2, 2) "/Cargo.toml" }' | sort -u |
     grep -F -f - <(cargo metadata --format-version 1 --locked |
@@ -18,7 +18,8 @@ crate_folders() {
 # Prints the licence files in a folder, also of C sources that came with it.
 licence_files() {
   local files
-  files=$(find "$1" -type f \( -iname 'licen[sc]e*' -o -iname 'copying*' \) | sort)
+  files=$(find "$1" -type f \( -iname 'licen[sc]e*' -o -iname 'copying*' -o -name 'NOTICE*' \) |
+    sort)
   if grep -qi "^$1/[^/]*mit[^/]*$" <<<"$files"; then
     files=$(grep -vi "^$1/[^/]*apache[^/]*$" <<<"$files")
   fi
@@ -38,7 +39,7 @@ while read -r folder; do
     names[$key]="${names[$key]:+${names[$key]}, }$name"
     texts[$key]=$file
   done <<<"$files"
-done < <(crate_folders | sort -u)
+done < <({ crate_folders -p quipu -p quipud && cd sql && crate_folders; } | sort -u)
 
 for key in $(printf '%s\n' "${!names[@]}" | sort); do
   printf '\n==== %s\n\n' "${names[$key]}" | fold -s -w 100
