@@ -94,6 +94,8 @@ fn an_event_that_was_replaced_on_all_disks_fails_against_an_earlier_head() {
     local.succeed(&["topic", "create", "t", "--set", "proofs=on"], "");
     local.succeed(&["append", "t"], "ordered\n");
     local.succeed(&["proof", "get", "t"], "");
+    let beyond = local.fail(&["proof", "get", "t", "--offset", "999999"], "");
+    assert!(beyond.contains("offset 999999 has no event yet"), "{beyond}");
     copy("quipu", "before");
     local.succeed(&["append", "t"], "paid 20\n");
     fs::write(&head, local.succeed(&["proof", "get", "t"], "")).unwrap();

@@ -156,7 +156,7 @@ fn simplified(expr: &Expr) -> Option<Result<Expr>> {
                 &arguments(call)?,
             ),
             "pg_get_viewdef" => expression(
-                "(SELECT max(v.view_definition) FROM information_schema.views v, pg_catalog.pg_class c \
+                "(SELECT max(v.view_definition) FROM information_schema.views v, pg_class c \
                  WHERE v.table_name = c.relname AND c.oid = $1)",
                 &arguments(call)?,
             ),

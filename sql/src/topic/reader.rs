@@ -158,7 +158,7 @@ impl Reader {
             }
             // An event can exceed a filter's limits, which a plain read does not have.
             Err(ReadError::Call(error)) if self.step == Step::Filter && !error.retriable => {
-                tracing::info!(topic, partition, offset, %error, "a scan goes on without its filter");
+                tracing::info!(topic, partition, offset, %error, "a scan drops its filter");
                 self.step = Step::Fetch;
             }
             Err(error) => return Err(error),
