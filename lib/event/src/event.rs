@@ -153,6 +153,7 @@ impl<'a> Event<'a> {
     }
 
     /// Returns the data, without an envelope or a registry's prefix. Avro and Protobuf become JSON.
+    #[inline]
     pub fn data(&self) -> Option<&[u8]> {
         match self.content() {
             Content::Data(data) => *data,
@@ -173,6 +174,15 @@ impl<'a> Event<'a> {
                 parent.map_or(Ok(None), |parent| json::field(parent, name))
             })
         })
+    }
+
+    /// Like [`Event::json_at`] for each of these fields of the data, which it reads only once.
+    /// Names beyond the first `N` are ignored.
+    pub fn json_fields<const N: usize>(&self, names: &[String]) -> [Option<&str>; N] {
+        let mut found = [None; N];
+        let is_json =
+            self.search(|data| json::fields(data, names, &mut found).map(|()| Some(data)));
+        is_json.map_or([None; N], |_| found)
     }
 
     /// Returns the size of the data if this attribute is searched in it by a path, which happens
@@ -265,6 +275,7 @@ impl<'a> Event<'a> {
         found.map_err(|NotJsonError| self.note(EventError::NotJson)).ok()?
     }
 
+    #[inline]
     fn content(&self) -> &Content<'a> {
         self.content.get_or_init(|| {
             let Some(value) = self.record.value else { return Content::Data(None) };

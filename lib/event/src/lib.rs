@@ -21,6 +21,7 @@ mod tests;
 mod time;
 
 pub use event::{Event, EventError, Links};
+pub use json::json_field;
 pub use mapping::{Attribute, Mapping};
 pub use path::{Path, PathError};
 pub use schemas::{ENCODED_BYTES_MAX, Encoded, Schemas};

@@ -15,6 +15,8 @@ use crate::json;
 
 pub(crate) const CONTENT_TYPE: &str = "content-type";
 pub(crate) const SPEC_VERSION: &str = "ce_specversion";
+/// How the content type of structured mode begins.
+const EVENT: &str = "application/cloudevents";
 
 /// The members of an event in structured mode.
 #[derive(Debug)]
@@ -28,7 +30,6 @@ pub(crate) struct Structured<'a> {
 /// Returns `None` for any other content type, which describes only the data.
 #[must_use]
 pub fn event_format(content_type: &str) -> Option<&str> {
-    const EVENT: &str = "application/cloudevents";
     let (start, format) = media_type(content_type).split_at_checked(EVENT.len())?;
     start.eq_ignore_ascii_case(EVENT).then_some(match format {
         // Without a suffix, assume JSON, as is common practice.
@@ -48,9 +49,17 @@ pub fn is_json_type(content_type: &str) -> bool {
 impl<'a> Structured<'a> {
     /// Returns `None` if the record is not in structured mode.
     pub(crate) fn of(headers: &Headers<'a>, value: &'a [u8]) -> Option<Structured<'a>> {
-        let content_type = headers.get(CONTENT_TYPE).and_then(|text| str::from_utf8(text).ok());
+        // Every event whose data is read comes here, so the headers are read only once.
+        let (mut content_type, mut header_id) = (None, None);
+        for (name, text) in headers.clone() {
+            if name == CONTENT_TYPE.as_bytes() {
+                content_type = text.filter(|text| text.len() >= EVENT.len());
+            } else if name == names::ID.as_bytes() {
+                header_id = text;
+            }
+        }
+        let content_type = content_type.and_then(|text| str::from_utf8(text).ok());
         let is_marked = content_type.and_then(event_format) == Some("+json");
-        let header_id = headers.get(names::ID);
         let may_be_unmarked =
             || header_id.is_none() && memchr::memmem::find(value, b"\"specversion\"").is_some();
         if !is_marked && !may_be_unmarked() {
