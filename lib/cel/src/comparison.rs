@@ -1,8 +1,9 @@
 //! A fast path for the commonest filter, an input compared with a constant. It is evaluated for one
-//! event without the interpreter's allocations, or for a whole batch from its header.
+//! event without the interpreter's allocations, or for many from their header or their timestamps.
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 use std::mem::discriminant;
+use std::ops::RangeInclusive;
 
 use cel::Value;
 use cel::common::ast::operators;
@@ -16,6 +17,8 @@ pub(crate) struct Comparison {
     /// The orderings of input against constant for which the comparison is true.
     holds_if: &'static [Ordering],
     constant: Value,
+    /// If the input is the record's timestamp: the constant in ms, and the ns beyond them.
+    time: Option<(i64, u32)>,
 }
 
 impl Comparison {
@@ -30,7 +33,13 @@ impl Comparison {
             operators::GREATER_EQUALS => &[Equal, Greater],
             _ => return None,
         };
-        Some(Self { input, holds_if, constant })
+        let time = match (&input, &constant) {
+            (Input::Timestamp, Value::Timestamp(time)) => {
+                Some((time.timestamp_millis(), time.timestamp_subsec_nanos() % 1_000_000))
+            }
+            _ => None,
+        };
+        Some(Self { input, holds_if, constant, time })
     }
 
     /// Evaluates the comparison for a value. `None` if the types differ, which the interpreter
@@ -42,6 +51,7 @@ impl Comparison {
             (Found::Bytes(bytes), String(text)) if bytes.is_ascii() => {
                 bytes[..].cmp(text.as_bytes())
             }
+            (Found::Text(own), String(text)) => (*own).cmp(text),
             (Found::Value(value @ (Int(_) | Float(_))), Int(_) | Float(_))
             | (Found::Value(value @ String(_)), String(_))
             | (Found::Value(value @ Timestamp(_)), Timestamp(_)) => {
@@ -59,8 +69,29 @@ impl Comparison {
             (Found::Bytes(_), _)
             | (_, Null)
             | (Found::Value(Int(_) | UInt(_) | Float(_)), Int(_) | UInt(_) | Float(_)) => false,
+            (Found::Text(_), constant) => !matches!(constant, Value::String(_)),
             (Found::Value(value), constant) => discriminant(value) != discriminant(constant),
         }
+    }
+
+    /// The result for a value of another type, which is unequal and has no order.
+    pub(crate) fn of_other_type(&self) -> Option<bool> {
+        match self.holds_if {
+            [Equal] => Some(false),
+            [Less, Greater] => Some(true),
+            _ => None,
+        }
+    }
+
+    /// Returns the result for all records with timestamps in this range, if it is the same.
+    #[inline]
+    pub(crate) fn of_timestamps(&self, ms: &RangeInclusive<i64>) -> Option<bool> {
+        let order = |ms: &i64| Some((*ms, 0).cmp(&self.time?));
+        let (least, most) = (order(ms.start())?, order(ms.end())?);
+        let holds = |order| self.holds_if.contains(&order);
+        let is_same =
+            least == most || (holds(least) == holds(Equal) && holds(most) == holds(Equal));
+        is_same.then(|| holds(least))
     }
 
     /// Returns the result for all records of a batch, or `None` if the header does not determine

@@ -6,17 +6,18 @@
 
 use std::cell::{Cell, OnceCell};
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use cel::common::ast::{Expr, operators};
 use cel::{ExecutionError, IdedExpr, ResolveResult, Value};
 use quipu_batch::{BatchHeader, Header, RecordView, names};
-use quipu_event::Event;
+use quipu_event::{Event, json_field};
 use serde_json::Value as Json;
 
 use crate::comparison::Comparison;
 use crate::error::ExpressionError;
 use crate::guard::{was_too_deep, within};
-use crate::input::Input;
+use crate::input::{Found, Input, spend_on_search};
 use crate::json;
 use crate::prepare::input_number;
 use crate::program::Program;
@@ -26,10 +27,15 @@ const STEPS_MIN: usize = 50_000;
 const STEPS_PER_BYTE: usize = 8;
 const STEPS_MAX: usize = 4_000_000;
 
+/// How many fields of the data are found in one pass. Each other one takes a pass of its own.
+const FIELDS_MAX: usize = 8;
+
 /// A compiled filter.
 pub struct Filter {
     program: Program,
     logic: Logic,
+    /// The fields of the data with which its comparisons begin.
+    fields: Vec<String>,
 }
 
 /// The result of evaluating a filter on an event.
@@ -75,11 +81,15 @@ enum Logic {
 struct Condition {
     part: IdedExpr,
     comparison: Option<Comparison>,
+    /// The comparison's index in [`Filter::fields`].
+    field: Option<usize>,
 }
 
-/// Why an event may have failed to match, other than by its values.
+/// What the conditions have found out about one event.
 #[derive(Default)]
-struct Obstacles {
+struct Findings<'a> {
+    /// The values of [`Filter::fields`].
+    fields: OnceCell<[Option<&'a str>; FIELDS_MAX]>,
     /// A function has failed, as `timestamp` does on other text.
     failure: OnceCell<String>,
     has_other_type: Cell<bool>,
@@ -99,8 +109,9 @@ impl Filter {
     /// If it is not valid CEL, uses an unknown name, or cannot evaluate to a boolean.
     pub fn new(text: &str) -> Result<Filter, ExpressionError> {
         let program = Program::new(text, false)?;
-        let logic = Logic::of(&program, &program.root)?;
-        Ok(Filter { program, logic })
+        let mut fields = Vec::new();
+        let logic = Logic::of(&program, &program.root, &mut fields)?;
+        Ok(Filter { program, logic, fields })
     }
 
     /// Returns the source text.
@@ -117,6 +128,19 @@ impl Filter {
         self.logic.decide(&of_batch) == Some(false)
     }
 
+    /// Whether the filter reads the records' timestamps.
+    #[must_use]
+    pub fn reads_timestamps(&self) -> bool {
+        self.program.inputs.contains(&Input::Timestamp)
+    }
+
+    /// Whether no record can match whose timestamp is in this range of ms since 1970.
+    #[must_use]
+    pub fn rules_out_timestamps(&self, ms: &RangeInclusive<i64>) -> bool {
+        let of_range = |condition: &Condition| condition.comparison.as_ref()?.of_timestamps(ms);
+        self.logic.decide(&of_range) == Some(false)
+    }
+
     /// Evaluates the filter on one event. If [`Event::error`] then names a schema to load, the
     /// verdict is void.
     ///
@@ -125,9 +149,8 @@ impl Filter {
     /// deeply.
     pub fn evaluate(&self, event: &Event<'_>) -> Result<Verdict, TooCostlyError> {
         let steps_max = STEPS_MAX.min(STEPS_MIN + STEPS_PER_BYTE * event.record.size_bytes());
-        let obstacles = Obstacles::default();
-        let decide =
-            || self.logic.decide(&|condition| condition.decide(&self.program, event, &obstacles));
+        let findings = Findings::default();
+        let decide = || self.logic.decide(&|condition| condition.decide(self, event, &findings));
         let stopped =
             |is_too_deep| TooCostlyError { offset: event.record.offset, steps_max, is_too_deep };
         let (truth, steps) = within(steps_max, decide).ok_or(stopped(false))?;
@@ -137,10 +160,10 @@ impl Filter {
         let outcome = match (truth, event.error()) {
             (Some(true), _) => Outcome::True,
             (_, Some(error)) => Outcome::Unreadable(error.to_string()),
-            (Some(false), None) if obstacles.has_other_type.get() => Outcome::Undecided,
+            (Some(false), None) if findings.has_other_type.get() => Outcome::Undecided,
             (Some(false), None) => Outcome::False,
             (None, None) => {
-                obstacles.failure.into_inner().map_or(Outcome::Undecided, Outcome::Unreadable)
+                findings.failure.into_inner().map_or(Outcome::Undecided, Outcome::Unreadable)
             }
         };
         Ok(Verdict { outcome, steps: steps + self.program.steps })
@@ -166,19 +189,23 @@ impl fmt::Debug for Filter {
 }
 
 impl Logic {
-    fn of(program: &Program, part: &IdedExpr) -> Result<Logic, ExpressionError> {
+    fn of(
+        program: &Program,
+        part: &IdedExpr,
+        fields: &mut Vec<String>,
+    ) -> Result<Logic, ExpressionError> {
         match operation_of(part) {
             Some((operator @ (operators::LOGICAL_AND | operators::LOGICAL_OR), parts)) => {
                 let mut parts = Vec::from_iter(parts);
                 parts.sort_by_key(|part| program.reads(part, Input::reads_data));
-                let parts = parts.into_iter().map(|part| Logic::of(program, part));
+                let parts = parts.into_iter().map(|part| Logic::of(program, part, fields));
                 let decided_by = operator == operators::LOGICAL_OR;
                 Ok(Logic::Joined { decided_by, parts: parts.collect::<Result<_, _>>()? })
             }
             Some((operators::LOGICAL_NOT, [part])) => {
-                Ok(Logic::Not(Box::new(Logic::of(program, part)?)))
+                Ok(Logic::Not(Box::new(Logic::of(program, part, fields)?)))
             }
-            _ => Ok(Logic::Condition(Box::new(Condition::of(program, part)?))),
+            _ => Ok(Logic::Condition(Box::new(Condition::of(program, part, fields)?))),
         }
     }
 
@@ -203,7 +230,11 @@ impl Logic {
 }
 
 impl Condition {
-    fn of(program: &Program, part: &IdedExpr) -> Result<Condition, ExpressionError> {
+    fn of(
+        program: &Program,
+        part: &IdedExpr,
+        fields: &mut Vec<String>,
+    ) -> Result<Condition, ExpressionError> {
         let refused = |part, reason| Err(program.error_at(part, reason));
         match dry_run(program, part) {
             Some(Ok(value)) if !matches!(value, Value::Bool(_)) => {
@@ -231,22 +262,47 @@ impl Condition {
             }
             comparison = Comparison::new(program.inputs[number].clone(), operator, constant);
         }
-        Ok(Condition { part: part.clone(), comparison })
+        let mut field = None;
+        if let Some(Comparison { input: Input::Data(path), .. }) = &comparison
+            && let Some(name) = path.first()
+        {
+            if !fields.contains(name) && fields.len() < FIELDS_MAX {
+                fields.push(name.clone());
+            }
+            field = fields.iter().position(|known| known == name);
+        }
+        Ok(Condition { part: part.clone(), comparison, field })
     }
 
     #[inline]
-    fn decide(&self, program: &Program, event: &Event<'_>, obstacles: &Obstacles) -> Option<bool> {
+    fn decide<'a>(
+        &self,
+        filter: &Filter,
+        event: &'a Event<'_>,
+        findings: &Findings<'a>,
+    ) -> Option<bool> {
         if let Some(comparison) = &self.comparison {
-            let found = comparison.input.read(event, &Json::Null)?;
+            let found = match (&comparison.input, self.field) {
+                (Input::Data(path), Some(index)) => {
+                    spend_on_search(event, path)?;
+                    let field = findings.fields.get_or_init(|| event.json_fields(&filter.fields));
+                    let inner = |parent, name: &String| json_field(parent, name);
+                    Found::of_json(path[1..].iter().try_fold(field[index]?, inner)?)?
+                }
+                (input, _) => input.read(event, &Json::Null)?,
+            };
             if let Some(truth) = comparison.of_found(&found) {
                 return Some(truth);
             }
-            obstacles.has_other_type.update(|before| before || comparison.is_of_other_type(&found));
+            if comparison.is_of_other_type(&found) {
+                findings.has_other_type.set(true);
+                return comparison.of_other_type();
+            }
         }
-        match program.run(&self.part, event, &Json::Null) {
+        match filter.program.run(&self.part, event, &Json::Null) {
             Ok(Value::Bool(truth)) => Some(truth),
             Err(ExecutionError::FunctionError { function, message }) => {
-                obstacles.failure.get_or_init(|| format!("`{function}` fails: {message:.200}"));
+                findings.failure.get_or_init(|| format!("`{function}` fails: {message:.200}"));
                 None
             }
             _ => None,

@@ -41,6 +41,7 @@ pub(crate) enum Input {
 pub(crate) enum Found<'a> {
     /// Bytes, which become a string if they are valid UTF-8.
     Bytes(Cow<'a, [u8]>),
+    Text(&'a str),
     Value(Value),
 }
 
@@ -121,7 +122,7 @@ impl Input {
             Input::Timestamp => timestamp(record.timestamp_ms)?,
             Input::Partition => Value::Int(event.partition.into()),
             Input::Offset => Value::Int(record.offset.try_into().ok()?),
-            Input::Data(path) => data(event, path)?,
+            Input::Data(path) => return Found::of_json(text_at(event, path)?),
             Input::State(path) => {
                 json::to_value(path.iter().try_fold(state, |state, name| state.get(name))?)
             }
@@ -140,12 +141,28 @@ impl<'a> From<Option<Cow<'a, [u8]>>> for Found<'a> {
     }
 }
 
-impl Found<'_> {
+impl<'a> Found<'a> {
+    /// Reads a value of the data. Most strings and integers need no parser.
+    #[inline]
+    pub(crate) fn of_json(text: &'a str) -> Option<Self> {
+        let content = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
+        if let Some(plain) = content.filter(|content| !content.contains('\\')) {
+            return Some(Found::Text(plain));
+        }
+        // Lists and objects take many times their text size in memory, so charge for them first.
+        spend(if text.starts_with('"') { 0 } else { text.len() })?;
+        Some(Found::Value(match text.parse() {
+            Ok(integer) if text != "-0" => Value::Int(integer),
+            _ => json::to_value(&json::parse(text)?),
+        }))
+    }
+
     pub(crate) fn into_value(self) -> Value {
         match self {
             Found::Bytes(bytes) => {
                 str::from_utf8(&bytes).map_or_else(|_| bytes.to_vec().into(), Value::from)
             }
+            Found::Text(text) => text.into(),
             Found::Value(value) => value,
         }
     }
@@ -166,15 +183,13 @@ fn all_headers(record: &RecordView<'_>) -> Option<Value> {
 }
 
 fn text_at<'a>(event: &'a Event<'_>, path: &[String]) -> Option<&'a str> {
-    spend(steps_for(event.data()?.len()) * path.len().max(1))?;
+    spend_on_search(event, path)?;
     event.json_at(path)
 }
 
-fn data(event: &Event<'_>, path: &[String]) -> Option<Value> {
-    let text = text_at(event, path)?;
-    // Lists and objects take many times their text size in memory, so charge for them first.
-    spend(if text.starts_with('"') { 0 } else { text.len() })?;
-    Some(json::to_value(&json::parse(text)?))
+#[inline]
+pub(crate) fn spend_on_search(event: &Event<'_>, path: &[String]) -> Option<()> {
+    spend(steps_for(event.data()?.len()) * path.len().max(1))
 }
 
 fn timestamp(ms: i64) -> Option<Value> {

@@ -160,13 +160,44 @@ fn the_header_of_a_batch_rules_it_out_only_if_no_record_can_match() {
 }
 
 #[test]
+fn a_range_of_timestamps_is_ruled_out_exactly_if_none_of_them_matches() {
+    for operator in ["==", "!=", "<", "<=", ">", ">="] {
+        for (negation, fraction) in [("", "002"), ("", "0025"), ("!", "002")] {
+            let time = format!("timestamp('1970-01-01T00:00:00.{fraction}Z')");
+            let filter = Filter::new(&format!("{negation}(timestamp {operator} {time})")).unwrap();
+            let matches = |timestamp_ms| {
+                let event = Event::new(0, RecordView { timestamp_ms, ..RecordView::default() });
+                filter.evaluate(&event).unwrap().is_wanted()
+            };
+            for range in (0..5).flat_map(|least| (least..5).map(move |most| least..=most)) {
+                let is_exact = (operator, fraction) != ("==", "0025");
+                let (rules_out, has_match) =
+                    (filter.rules_out_timestamps(&range), range.clone().any(matches));
+                assert!(if rules_out { !has_match } else { has_match || !is_exact }, "{filter:?}");
+            }
+        }
+    }
+    let either = Filter::new("timestamp < timestamp(0) || time < timestamp(0)").unwrap();
+    assert!(!either.rules_out_timestamps(&(1..=2)));
+}
+
+#[test]
+fn a_filter_compares_any_number_of_fields() {
+    let each = |form: fn(u8) -> String| Vec::from_iter((0..12).map(form));
+    let data = format!("{{{}}}", each(|n| format!(r#""f{n}":{{"a":{n}}}"#)).join(","));
+    let filter = each(|n| format!("data.f{n}.a == {n}")).join(" && ");
+    assert!(wants(&filter, &data));
+    assert!(!wants(&filter, &data.replace(":11}", ":0}")));
+}
+
+#[test]
 fn generated_filters_decide_as_the_plain_interpreter_does() {
     fn generate(rng: &mut fastrand::Rng, depth: u8) -> String {
         let mut any = |words: &'static str| rng.choice(Vec::from_iter(words.split(' '))).unwrap();
         let left =
             any("key offset data.amount data.rate data.to.city data.no data.gone data.items");
         let operator = any("== != < <= > >=");
-        let right = any("7 120 120.0 0.5 'ann' 'L' null 7u");
+        let right = any("7 120 120.0 0.5 'ann' 'L' 'Köln' null 7u true [1] b'L'");
         match rng.u8(0..=depth) {
             0 => format!("{left} {operator} {right}"),
             1 => format!("({} && {})", generate(rng, depth - 1), generate(rng, depth - 1)),
@@ -178,7 +209,7 @@ fn generated_filters_decide_as_the_plain_interpreter_does() {
     plain.add_variable_from_value("offset", 7);
     plain.add_variable("data", serde_json::from_str::<Json>(DATA).unwrap()).unwrap();
     let mut wanted = 0;
-    for seed in 0..500 {
+    for seed in 0..2_000 {
         let text = generate(&mut fastrand::Rng::with_seed(seed), 3);
         if Filter::new(&text).is_ok() {
             let expected = cel::Program::compile(&text).unwrap().execute(&plain) == Ok(true.into());
