@@ -1,5 +1,5 @@
-//! A cache for searches by time: the greatest record timestamp in each offset range that a search
-//! has read. A later search skips ranges whose records are all too early.
+//! A cache for searches and filters by time: the bounds of the record timestamps in each offset
+//! range that they have read. A later one skips ranges whose records can't match.
 //!
 //! The cache is not replicated, and lost ranges are simply recomputed. The layout is in
 //! `docs/formats/storage-keys.md`.
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::codec::{DecodeError, Reader, Writer};
 
 const VERSION: u8 = 1;
-/// The most ranges per replica: 64 KiB.
+/// The most ranges in a cache: 64 KiB when they are stored.
 const RANGES_MAX: usize = 2_048;
 
 /// Ascending and disjoint ranges.
@@ -25,10 +25,21 @@ pub struct TimeRange {
     pub start: u64,
     /// The offset after the last.
     pub end: u64,
+    /// No timestamp is less. It is not stored, and `i64::MIN` where it is unknown.
+    pub least_ms: i64,
     /// The greatest timestamp, in milliseconds since 1970 by the producers' clocks.
     pub greatest_ms: i64,
     /// The size of the records, which is the cost of reading them again.
     pub bytes: u64,
+}
+
+impl TimeRange {
+    fn absorb(&mut self, next: TimeRange) {
+        self.end = next.end;
+        self.least_ms = self.least_ms.min(next.least_ms);
+        self.greatest_ms = self.greatest_ms.max(next.greatest_ms);
+        self.bytes = self.bytes.saturating_add(next.bytes);
+    }
 }
 
 impl TimeRanges {
@@ -66,10 +77,20 @@ impl TimeRanges {
             return;
         };
         let second = ranges.remove(at);
-        let first = &mut ranges[at - 1];
-        first.end = second.end;
-        first.greatest_ms = first.greatest_ms.max(second.greatest_ms);
-        first.bytes = first.bytes.saturating_add(second.bytes);
+        ranges[at - 1].absorb(second);
+    }
+
+    /// Like [`TimeRanges::insert`], but extends the range before `new` if that has less than
+    /// `bytes_min`.
+    pub fn append(&mut self, new: TimeRange, bytes_min: u64) {
+        let index = self.0.partition_point(|range| range.end <= new.start);
+        let is_free = self.0.get(index).is_none_or(|next| new.end <= next.start);
+        match self.0[..index].last_mut() {
+            Some(last) if is_free && last.end == new.start && last.bytes < bytes_min => {
+                last.absorb(new);
+            }
+            _ => self.insert(new),
+        }
     }
 
     /// Drops the ranges that contain deleted records, whose timestamps no longer count.
@@ -98,6 +119,7 @@ impl TimeRanges {
             Ok(TimeRange {
                 start: reader.u64()?,
                 end: reader.u64()?,
+                least_ms: i64::MIN,
                 greatest_ms: reader.i64()?,
                 bytes: reader.u64()?,
             })
@@ -121,6 +143,7 @@ mod tests {
             known.insert(TimeRange {
                 start,
                 end: start + 1,
+                least_ms: i64::MIN,
                 greatest_ms: time_of(start),
                 bytes: 1,
             });
@@ -133,5 +156,21 @@ mod tests {
             assert!(range.bytes <= 4, "{range:?}");
         }
         assert_eq!(known.at(1, &(1..5_000)).0, None, "it has a deleted record");
+    }
+
+    #[test]
+    fn a_small_range_is_extended_but_never_over_another() {
+        let range = |start, end, least_ms, greatest_ms| TimeRange {
+            start,
+            end,
+            least_ms,
+            greatest_ms,
+            bytes: end - start,
+        };
+        let mut known = TimeRanges::default();
+        for (start, end, ms) in [(6, 7, 0), (0, 1, 5), (1, 3, 2), (3, 4, 9), (4, 7, 1)] {
+            known.append(range(start, end, ms, ms), 2);
+        }
+        assert_eq!(known.0, [range(0, 3, 2, 5), range(3, 4, 9, 9), range(6, 7, 0, 0)]);
     }
 }

@@ -10,7 +10,7 @@
 //!   both read a record.
 //! - `decode`, `scan`: decompress and parse batches on blocking threads.
 //! - `misplaced`: detects keys that belong to another partition.
-//! - `time_search`: finds records by timestamp.
+//! - `time_search`: finds records by timestamp; `time_bounds`: lets filters skip by it.
 //! - `memory`: the budget that all reads share.
 //! - `machine`: the Raft state machine and its rows in the store.
 //! - `transactions`: markers, and waiting for them; `aborted`: hides aborted records.
@@ -49,6 +49,7 @@ mod scrub;
 mod select;
 #[cfg(test)]
 mod tests;
+mod time_bounds;
 mod time_search;
 mod transactions;
 mod trim;
@@ -120,6 +121,7 @@ pub struct Partition {
     event_rules: watch::Sender<Option<EventRules>>,
     ages: retention::Ages,
     known_times: Mutex<time_search::KnownTimes>,
+    time_bounds: time_bounds::TimeBounds,
     misplaced: misplaced::MisplacedKeys,
     cleaner: cleaner::Cleaner,
 }
@@ -166,6 +168,7 @@ impl Partition {
             misplaced,
             cleaner: cleaner::Cleaner::default(),
             known_times: Mutex::default(),
+            time_bounds: time_bounds::TimeBounds::default(),
         }
     }
 

@@ -8,6 +8,7 @@ use super::barrier::ReadError;
 use super::fetch::{FetchQuery, Fetched};
 use super::memory::Reservation;
 use super::read::BatchReadError;
+use super::time_bounds::TimeBounds;
 use super::{EventRules, Partition};
 use node_core::cause::Cause;
 use node_runtime::admission::Work;
@@ -55,6 +56,8 @@ pub struct LeftOut {
 struct FilterScan<'a> {
     filter: &'a Filter,
     rules: &'a EventRules,
+    /// `None` if the filter reads no timestamps.
+    time_bounds: Option<&'a TimeBounds>,
     partition: u32,
     bytes_max: usize,
     picking: PickedRecords,
@@ -62,6 +65,7 @@ struct FilterScan<'a> {
     /// The scan has stopped because the next record needs this schema.
     missing_schema: Option<u32>,
     next_offset: u64,
+    stable_offset: u64,
     /// The cost so far: the filter's evaluation steps, plus one for every 16 bytes read.
     steps: usize,
 }
@@ -103,15 +107,19 @@ impl Partition {
         let mut fetched =
             self.fetch_within(FetchQuery { bytes_max: at_once, ..query }, memory).await?;
         let rules = &self.event_rules();
+        let time_bounds = filter.reads_timestamps().then_some(&self.time_bounds);
+        time_bounds.inspect(|bounds| bounds.trim(fetched.log_start));
         let mut scan = FilterScan {
             filter,
             rules,
+            time_bounds,
             left_out: LeftOut::default(),
             missing_schema: None,
             partition,
             bytes_max: query.bytes_max.min(memory.allowance()),
             picking: PickedRecords::default(),
             next_offset: query.offset,
+            stable_offset: fetched.stable_offset,
             steps: 0,
         };
         let mut batches = std::mem::take(&mut fetched.record_set);
@@ -166,7 +174,9 @@ impl FilterScan<'_> {
             if !self.filter.rules_out(self.partition, &header) {
                 let records = quipu_batch::records(batch).map_err(malformed)?;
                 bytes = records.plain_bytes();
-                for view in records.views() {
+                let is_ruled_out =
+                    self.time_bounds.is_some_and(|bounds| bounds.rules_out(self.filter, &records));
+                for view in records.views().take_while(|_| !is_ruled_out) {
                     let view =
                         view.map_err(|error| BatchReadError::malformed(self.next_offset, &error))?;
                     if !self.scan_record(&header, view)? {
@@ -179,6 +189,9 @@ impl FilterScan<'_> {
             if self.steps >= limits::SELECT_STEPS_MAX {
                 return Ok(false);
             }
+        }
+        if let Some(bounds) = self.time_bounds {
+            self.next_offset = bounds.skip(self.filter, self.next_offset..self.stable_offset);
         }
         Ok(true)
     }

@@ -179,7 +179,8 @@ impl TimeSearch<'_> {
             let mut known = self.known();
             known.validated_from = Some(known.validated_from.map_or(start, |from| from.min(start)));
         }
-        let seen = TimeRange { start, end: start, greatest_ms: i64::MIN, bytes: 0 };
+        let seen =
+            TimeRange { start, end: start, least_ms: i64::MIN, greatest_ms: i64::MIN, bytes: 0 };
         let is_validated = run.is_validated && !run.is_deduplicated;
         let step = Step { target_ms, is_validated, seen, found: None };
         let batches = quipu_batch::split(run.bytes).flatten().collect();

@@ -5,6 +5,9 @@ use std::time::Duration;
 /// Bytes of the log that a filter or an indexer reads at once; they fit the processor's cache.
 pub const SCANNED_BYTES_AT_ONCE: usize = 1 << 20;
 
+/// Filters cache one pair of timestamps for at least this many bytes of records.
+pub const TIME_BOUNDS_BYTES_MIN: u64 = 128 << 10;
+
 /// Evaluation steps after which a filtered read returns a partial result: about 20 ms.
 pub const SELECT_STEPS_MAX: usize = 2_000_000;
 

@@ -23,12 +23,14 @@ fn the_pages_of_a_filtered_read_have_exactly_the_matching_records() {
         let ms = rng.i64(1_000_000..=i64::try_from(fixture.now_ms()).unwrap());
         let since =
             format!("1970-01-01T00:{:02}:{:02}.{:03}Z", ms / 60_000, ms / 1_000 % 60, ms % 1_000);
-        let filters: [(String, Predicate<'_>); 3] = [
+        let filters: [(String, Predicate<'_>); 5] = [
             (format!("key == '{key}' || id == '{id}'"), &|record| {
                 record.key.as_deref() == Some(key.as_bytes())
                     || record.header(names::ID).unwrap() == id.as_bytes()
             }),
             (format!("time >= timestamp('{since}')"), &|record| record.timestamp_ms >= ms),
+            (format!("timestamp < timestamp('{since}')"), &|record| record.timestamp_ms < ms),
+            (format!("timestamp >= timestamp('{since}')"), &|record| record.timestamp_ms >= ms),
             ("partition != 7".to_owned(), &|_| false),
         ];
         for (filter, matches) in filters {
@@ -62,6 +64,33 @@ async fn a_filtered_read_goes_on_until_its_response_is_full() {
         let page = select(&fixture, "offset != 1", query(0, bytes_max)).await.unwrap();
         assert_eq!(page.fetched.next_offset, next_offset);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_filter_skips_the_times_that_an_earlier_one_has_read_and_still_finds_late_events() {
+    let mut fixture = Fixture::start(TopicConfig::default()).await;
+    // More than one read may decode.
+    let value_bytes = limits::SELECT_STEPS_MAX * 16 / 20;
+    for second in (0..30).chain([0]).chain(30..35) {
+        fixture
+            .append(&[Batch::of([event(second * 1_000 + 5, value_bytes), event(99_000, 0)])])
+            .await;
+    }
+    let scan = async |fixture: &Fixture, filter| {
+        let (mut offset, mut found, mut reads) = (0, Vec::new(), 0);
+        while offset < fixture.model.end() {
+            let page = select(fixture, filter, query(offset, usize::MAX)).await.unwrap();
+            found.extend(page.picking.records.iter().map(|picked| picked.offset));
+            (offset, reads) = (page.fetched.next_offset, reads + 1);
+        }
+        (found, reads)
+    };
+    let early = "timestamp < timestamp(1)";
+    assert_eq!(scan(&fixture, early).await, (vec![0, 60], 2));
+    assert_eq!(scan(&fixture, early).await, (vec![0, 60], 1));
+    fixture.append(&[Batch::of([event(99_000, 0), event(7, 0)])]).await;
+    assert_eq!(scan(&fixture, early).await, (vec![0, 60, 73], 1));
+    assert_eq!(scan(&fixture, "timestamp < timestamp(1) || offset == 9").await.0, [0, 9, 60, 73]);
 }
 
 #[tokio::test(start_paused = true)]
