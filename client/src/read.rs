@@ -137,9 +137,12 @@ impl Client {
         offset: u64,
         options: &FetchOptions,
     ) -> Result<Fetched, ReadError> {
+        self.fetch_with_policy(topic_partition, offset, options, self.fetch_policy(options)).await
+    }
+
+    pub(crate) fn fetch_policy(&self, options: &FetchOptions) -> CallPolicy {
         let policy = self.shared.call_policy(true);
-        let policy = CallPolicy { deadline: policy.deadline + options.max_wait, ..policy };
-        self.fetch_with_policy(topic_partition, offset, options, policy).await
+        CallPolicy { deadline: policy.deadline + options.max_wait, ..policy }
     }
 
     pub(crate) async fn fetch_with_policy(
@@ -154,11 +157,11 @@ impl Client {
         if let Some(filter) = topic_partition.filter {
             return Box::pin(self.select(&target, policy, request, filter)).await;
         }
-        let response = self.fetch_batches(&target, policy, request).await?;
+        let response = self.call_fetch(&target, policy, request).await?;
         fetched(topic_partition.topic, topic_partition.partition, offset, response)
     }
 
-    async fn fetch_batches(
+    pub(crate) async fn call_fetch(
         &self,
         target: &Target,
         policy: CallPolicy,
@@ -201,7 +204,7 @@ impl Client {
         let one_batch = FetchOptions { level, node, max_bytes: 1, ..FetchOptions::default() };
         let (target, request) = topic_partition.request(offset, &one_batch);
         let batch =
-            self.fetch_batches(&target, self.shared.call_policy(true), request).await?.record_set;
+            self.call_fetch(&target, self.shared.call_policy(true), request).await?.record_set;
         let Ok(header) = quipu_batch::verify(&batch) else { return Ok(None) };
         let mut records = Vec::new();
         let decoded =
@@ -253,7 +256,7 @@ impl Client {
 }
 
 impl TopicPartitionRef<'_> {
-    fn request(self, offset: u64, options: &FetchOptions) -> (Target, v1::FetchRequest) {
+    pub(crate) fn request(self, offset: u64, options: &FetchOptions) -> (Target, v1::FetchRequest) {
         let TopicPartitionRef { topic, topic_id, partition, .. } = self;
         let (level, max_lag_ms) = options.level.to_wire();
         let request = v1::FetchRequest {

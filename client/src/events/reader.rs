@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quipu_batch::Record;
+use quipu_batch::{Record, RecordView};
 use quipu_event::{ENCODED_BYTES_MAX, Encoded, Event, EventError, Mapping, Schemas};
 use quipu_proto::v1;
 use quipu_proto::v1::decoded_value::Result as Decoded;
@@ -49,13 +49,35 @@ impl Client {
         self.reader_of(Parts::All, topic, Vec::from_iter(records)).await
     }
 
+    /// Like [`Client::event_reader`], for the records of [`Client::fetch_batches`].
+    ///
+    /// # Errors
+    /// As [`Client::event_reader`].
+    pub async fn view_reader(
+        &self,
+        topic: &str,
+        records: &[RecordView<'_>],
+    ) -> Result<EventReader, ReadError> {
+        self.reader_of_values(Parts::All, topic, records.iter().map(|it| it.value).collect()).await
+    }
+
     pub(crate) async fn reader_of(
         &self,
         parts: Parts,
         topic: &str,
         records: Vec<&ConsumedRecord>,
     ) -> Result<EventReader, ReadError> {
-        if records.is_empty() {
+        let values = records.iter().map(|record| record.value.as_deref()).collect();
+        self.reader_of_values(parts, topic, values).await
+    }
+
+    async fn reader_of_values(
+        &self,
+        parts: Parts,
+        topic: &str,
+        values: Vec<Option<&[u8]>>,
+    ) -> Result<EventReader, ReadError> {
+        if values.is_empty() {
             return Ok(EventReader::default());
         }
         self.partition_count(topic).await?;
@@ -64,12 +86,12 @@ impl Client {
         if parts == Parts::Attributes && reader.mapping.is_empty() {
             return Ok(reader);
         }
-        let needs_schema = |value: &Bytes| {
+        let needs_schema = |value: &&[u8]| {
             Encoded::of(value)
                 .is_some_and(|value| value.payload.len() <= ENCODED_BYTES_MAX && !value.is_json())
         };
-        let values = records.iter().filter_map(|record| record.value.clone()).filter(needs_schema);
-        let values = Vec::from_iter(BTreeSet::from_iter(values));
+        let values = BTreeSet::from_iter(values.into_iter().flatten().filter(needs_schema));
+        let values = Vec::from_iter(values.into_iter().map(Bytes::copy_from_slice));
         let mut rest = &values[..];
         while !rest.is_empty() {
             for result in Box::pin(self.decode(topic, rest)).await? {
@@ -120,7 +142,14 @@ impl EventReader {
     /// Returns the record's event, with its attributes, time and data.
     #[must_use]
     pub fn event<'a>(&'a self, record: &'a ConsumedRecord) -> Event<'a> {
-        Event::of_topic(record.partition, record.view(), &self.mapping, self)
+        self.event_of_view(record.partition, record.view())
+    }
+
+    /// Like [`EventReader::event`], for a record of [`Client::fetch_batches`].
+    #[must_use]
+    #[inline]
+    pub fn event_of_view<'a>(&'a self, partition: u32, record: RecordView<'a>) -> Event<'a> {
+        Event::of_topic(partition, record, &self.mapping, self)
     }
 }
 

@@ -339,6 +339,33 @@ async fn missing_records_are_reported_and_not_skipped() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn fetched_batches_lend_the_records_before_a_fault_and_then_report_it() {
+    let cluster = FakeCluster::start(1);
+    let client = cluster.client().await;
+    cluster.partition(0, |partition| {
+        partition.fill(&["a", "b", "c", "d"]);
+        partition.damage(2);
+        partition.add_malformed();
+    });
+    let fetch =
+        async |offset| client.fetch_batches(("t", 0), offset, FetchOptions::default()).await;
+    let fetched = fetch(0).await.unwrap();
+    let values = |end| Vec::from_iter(fetched.records(end).unwrap().iter().map(|it| it.value));
+    assert_eq!((values(9), fetched.next_offset), (vec![Some(&b"a"[..]), Some(b"b")], 2));
+    assert_eq!(values(1).len(), 1);
+    assert!(matches!(fetch(2).await, Err(ReadError::Corrupt { offset: 2, .. })));
+
+    let malformed = fetch(3).await.unwrap();
+    assert_eq!(malformed.records(5).unwrap().len(), 2);
+    assert!(matches!(malformed.records(6), Err(ReadError::Corrupt { offset: 5, .. })));
+
+    cluster.partition(0, |partition| [1, 2].map(|base| partition.lose(base)));
+    for offset in [0, 1] {
+        assert_eq!(fetch(offset).await.unwrap_err(), ReadError::Gap { expected: 1, found: 3 });
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_fetch_outside_the_partition_reports_its_bounds() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;
