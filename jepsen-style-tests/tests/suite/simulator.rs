@@ -34,3 +34,13 @@ fn wrong_usage_has_another_exit_code_than_a_broken_promise() {
         assert_exit(&quipu_sim(&arguments), 2);
     }
 }
+
+#[test]
+fn a_closed_stdout_is_an_error_and_no_panic() {
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut command = Command::new(env!("CARGO_BIN_EXE_quipu-sim"));
+    let output = command.args(["zoo", "list"]).stdout(writer).output().unwrap();
+    assert_exit(&output, 2);
+    assert_eq!(output.stderr, b"error: can't write to stdout\n");
+}

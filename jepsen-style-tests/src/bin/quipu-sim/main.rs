@@ -42,6 +42,7 @@ const EVIDENCE_LINES_MAX: usize = 8;
 const EVIDENCE_COLUMNS_MAX: usize = 300;
 
 fn main() -> ExitCode {
+    exit_when_stdout_closes();
     let cli = Cli::parse();
     let done = match cli.command.unwrap_or(Task::Run(cli.run)) {
         Task::Run(seeds) => run_seeds(&seeds),
@@ -63,6 +64,18 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
+}
+
+/// `println!` panics when a reader such as `head` has ended, and that would look like a finding.
+fn exit_when_stdout_closes() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        if panic.payload_as_str().is_some_and(|it| it.starts_with("failed printing to stdout")) {
+            eprintln!("error: can't write to stdout");
+            std::process::exit(2);
+        }
+        report(panic);
+    }));
 }
 
 fn load(scenario: Scenario, seed: u64) -> bool {
