@@ -4,6 +4,8 @@ import pytest
 
 from cluster import Cluster
 
+pytest_plugins = ["chromium"]
+
 
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):

@@ -39,5 +39,6 @@ def test_responses_conform_to_the_document(tmp_path):
         command = [sys.executable, "-m", "schemathesis.cli", "run", url, "--checks", CHECKS]
         command += ["--seed", seed, "--max-examples", 20, "--phases", "examples,coverage,fuzzing"]
         # A stream never ends. The deletion comes last, so that the other calls find the flights.
-        print(cluster.run(*command, "--exclude-operation-id-regex", "follow|delete_topic"))
+        # Without its server, SQL answers 501; sql/tests has that call.
+        print(cluster.run(*command, "--exclude-operation-id-regex", "follow|delete_topic|sql"))
         print(cluster.run(*command, "--include-operation-id", "delete_topic"))

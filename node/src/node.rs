@@ -112,7 +112,7 @@ impl Node {
         tracing::info!(node = %node_ctx.me, label = %node_ctx.label, "the store is open");
         let bootstrap = ClusterBootstrap::new(node_ctx.clone(), identity, readiness.clone());
         let ctx = Arc::new(RequestContext::new(node_ctx, bootstrap.clone(), acceptor));
-        serve(&ctx, grpc, kafka, api);
+        serve(&ctx, &env, grpc, kafka, api);
         let fatal = watch::Sender::new(None);
         let node = Self {
             ctx,
@@ -251,6 +251,7 @@ impl Node {
 
 fn serve(
     ctx: &Arc<RequestContext>,
+    env: &Env,
     grpc: Vec<Listener>,
     kafka: Vec<Listener>,
     api: Option<Listener>,
@@ -266,7 +267,7 @@ fn serve(
     }
     let guard = |listener| ctx.acceptor.guard(listener, Protocol::Grpc, refused.clone());
     let mut grpc = Vec::from_iter(grpc.into_iter().map(guard));
-    let gateway = Gateway::new(ctx, &mut grpc[0]);
+    let gateway = Gateway::new(ctx, env.network.clone(), &mut grpc[0]);
     for (index, listener) in grpc.into_iter().enumerate() {
         node_grpc::serve(listener, ctx.on_listener(index), gateway.clone(), stop.clone());
     }

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use local_nodes::health::admin_with;
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
@@ -14,6 +15,7 @@ use tokio::net::TcpStream;
 use super::client_port::ClientPort;
 use super::layout::{ClusterDir, Layout, NODE_CERTIFICATE};
 use super::processes::{ProcessId, ProcessState};
+use super::start::LocalCluster;
 
 const NAME: &str = "quipu-sql";
 /// Beside PostgreSQL's own port.
@@ -72,6 +74,13 @@ impl SqlServer {
         }
         let _ = child.kill();
         bail!("quipu-sql has not started: {}", fs::read_to_string(log).unwrap_or_default().trim())
+    }
+
+    /// Tells the nodes of this server, for the console. Those of an older release refuse that.
+    pub(crate) async fn register(&self, cluster: &LocalCluster) -> anyhow::Result<()> {
+        let admin = admin_with(&cluster.layout.node(1)?.address(), cluster.dir.login()).await?;
+        let setting = ("sql.address".to_owned(), format!("127.0.0.1:{}", self.port));
+        Ok(admin.alter_cluster_settings([setting]).await.map(drop)?)
     }
 
     pub(crate) async fn stop(&self) {

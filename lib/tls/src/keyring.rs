@@ -58,6 +58,14 @@ impl Keyring {
         Self::open_as(Role::WebClient, files)
     }
 
+    /// Like [`Keyring::open`], for a client of PostgreSQL's protocol.
+    ///
+    /// # Errors
+    /// The first file that can't be used.
+    pub fn open_for_postgresql(files: TlsFiles) -> Result<Keyring, TlsError> {
+        Self::open_as(Role::SqlClient, files)
+    }
+
     /// Performs a TLS handshake with the server at `host`. Returns the stream and the server's
     /// certificate.
     ///

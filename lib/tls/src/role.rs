@@ -20,6 +20,8 @@ pub(crate) enum Role {
     Client,
     /// As `Client`, towards a web server.
     WebClient,
+    /// As `Client`, towards `quipu-sql`.
+    SqlClient,
     /// Used between nodes, which connect to the first of `hosts` and recognise nodes by `subject`.
     Node { hosts: Vec<String>, subject: String },
     /// Presented to clients only. They may trust authorities that the node does not know.
@@ -33,6 +35,7 @@ impl Role {
             Role::Node { .. } => &[HTTP_2, PEER],
             Role::Client | Role::Server { .. } => &[HTTP_2],
             Role::WebClient => &[b"http/1.1"],
+            Role::SqlClient => &[b"postgresql"],
         }
     }
 
@@ -44,7 +47,7 @@ impl Role {
 
     fn check_own(&self, keys: &Keys, before: Option<&Keys>) -> Result<(), String> {
         let (own, hosts, needed) = match self {
-            Role::Client | Role::WebClient => return Ok(()),
+            Role::Client | Role::WebClient | Role::SqlClient => return Ok(()),
             Role::Node { hosts, subject } => {
                 let own = keys.verified()?;
                 check_subject(&own, subject)?;
@@ -63,7 +66,7 @@ impl Role {
             .or_else(|| missing.map(|host| causes::lacks_host(host)))
             .or_else(|| match self {
                 Role::Server { .. } => broken_chain(keys, &own),
-                Role::Client | Role::WebClient | Role::Node { .. } => None,
+                Role::Client | Role::WebClient | Role::SqlClient | Role::Node { .. } => None,
             });
         cause
             .map_or(Ok(()), |cause| Err(format!("the certificate of {own} can't be used: {cause}")))

@@ -11,10 +11,11 @@ import { OneEvent } from "./views/events";
 import { Group, Groups } from "./views/groups";
 import { Key } from "./views/key";
 import { Overview } from "./views/overview";
+import { Sql } from "./views/sql";
 import { Topic, Topics } from "./views/topics";
 import { Trace } from "./views/trace";
 
-const MENU = { Overview: "", Topics: "topics", Groups: "groups", Access: "access" };
+const MENU = { Overview: "", Topics: "topics", Groups: "groups", SQL: "sql", Access: "access" };
 
 /** Each view, with its item of the menu. */
 const VIEWS = new Map<string, [ComponentType<{ params: Params }>, keyof typeof MENU]>([
@@ -26,6 +27,7 @@ const VIEWS = new Map<string, [ComponentType<{ params: Params }>, keyof typeof M
   ["trace", [Trace, "Topics"]],
   ["groups", [Groups, "Groups"]],
   ["group", [Group, "Groups"]],
+  ["sql", [Sql, "SQL"]],
   ["access", [Access, "Access"]],
 ]);
 

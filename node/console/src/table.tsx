@@ -8,7 +8,8 @@ import { count } from "./format";
 export const PAGE_ROWS = 50;
 
 /** By heading. A heading that ends with `#` is of numbers. */
-export type Columns<T> = Record<string, (row: T) => ComponentChildren>;
+export type Columns<T> = Record<string, Cell<T>> | [string, Cell<T>][];
+export type Cell<T> = (row: T) => ComponentChildren;
 
 export function Table<T>(props: {
   rows: T[];
@@ -19,7 +20,7 @@ export function Table<T>(props: {
   const { rows, rowKey } = props;
   const [chosen, choose] = useState(0);
   const first = chosen < rows.length ? chosen : 0;
-  const columns = Object.entries(props.columns);
+  const columns = Array.isArray(props.columns) ? props.columns : Object.entries(props.columns);
   const side = (heading: string) => (heading.endsWith("#") ? "right" : undefined);
   if (!rows.length) return <p class="dim">{props.empty ?? "None."}</p>;
   return (
@@ -28,7 +29,7 @@ export function Table<T>(props: {
         <thead>
           <tr>
             {columns.map(([heading]) => (
-              <th class={side(heading)}>{heading.replace("#", "")}</th>
+              <th class={side(heading)}>{heading.replace(/#$/, "")}</th>
             ))}
           </tr>
         </thead>

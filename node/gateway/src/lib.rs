@@ -8,6 +8,7 @@
 //! - `reader`: reads many partitions from a `cursor`; `watermarks` wakes readers that wait.
 //! - `member`: consumes in a group, without state on this node.
 //! - `queries`: get, trace, state, history and diff; `event` decodes what they return.
+//! - `sql`: passes statements to `quipu-sql`.
 
 mod append;
 mod atomic;
@@ -18,6 +19,7 @@ mod member;
 mod queries;
 mod reader;
 mod session;
+mod sql;
 mod watermarks;
 
 pub use append::{Append, Appended, IdempotencyKey, Placed};
@@ -29,3 +31,4 @@ pub use member::{Poll, Polled};
 pub use queries::{FoldResult, Found, History, KeyFold, Revision, Search, SearchKind};
 pub use reader::{Page, Read, Reader};
 pub use session::{Gateway, Session, Topic, concurrently};
+pub use sql::SqlResult;

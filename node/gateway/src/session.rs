@@ -17,12 +17,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::error::Converted as _;
 use crate::watermarks::Watermarks;
 use node_runtime::config::Security;
-use node_runtime::env::{self, Certified, ConnectionInfo, Listener, Network as _, Socket};
+use node_runtime::env::{self, Certified, ConnectionInfo, Listener, Network, Socket};
 use node_runtime::limits;
 use node_service::acceptor::PeerNetwork;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
-use node_service::{ApiResult, RequestContext, names, route};
+use node_service::{ApiResult, ConcurrencyLimit, RequestContext, names, route};
 
 /// What the sessions of a node share. It opens no connection before the first session.
 pub struct Gateway {
@@ -36,6 +36,9 @@ pub struct Gateway {
     pub(crate) pages: Semaphore,
     pub(crate) folds: Semaphore,
     pub(crate) searches: Semaphore,
+    pub(crate) statements: ConcurrencyLimit,
+    /// Reaches servers that are no nodes.
+    pub(crate) network: Arc<dyn Network>,
 }
 
 /// One request's access to the cluster.
@@ -57,7 +60,11 @@ pub struct Topic {
 impl Gateway {
     /// Adds the gateway's connections to the node's own gRPC listener. They use no socket, because
     /// a node may be unable to reach the address that it advertises.
-    pub fn new(ctx: &RequestContext, grpc: &mut Listener) -> Arc<Gateway> {
+    pub fn new(
+        ctx: &RequestContext,
+        network: Arc<dyn Network>,
+        grpc: &mut Listener,
+    ) -> Arc<Gateway> {
         let (own_listener, pipes) = mpsc::channel(1);
         let sockets = std::mem::replace(&mut grpc.incoming, stream::empty().boxed());
         grpc.incoming = stream::select(sockets, ReceiverStream::new(pipes).map(Ok)).boxed();
@@ -83,6 +90,8 @@ impl Gateway {
             pages: Semaphore::new(limits::PAGES_AT_ONCE_MAX),
             folds: Semaphore::new(limits::QUERIES_AT_ONCE_MAX),
             searches: Semaphore::new(limits::QUERIES_AT_ONCE_MAX),
+            statements: ConcurrencyLimit::new(limits::SQL_AT_ONCE_MAX, "too many SQL calls run"),
+            network,
         })
     }
 

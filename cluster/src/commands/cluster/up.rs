@@ -13,7 +13,7 @@ use crate::local::ports::{self, BASE_PORT};
 use crate::local::sql_server::{self, SqlServer};
 use crate::local::start::LocalCluster;
 use crate::output::live::progress;
-use crate::output::print_line;
+use crate::output::{note, print_line};
 
 const NODES_DEFAULT: u16 = 3;
 
@@ -55,8 +55,12 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     cluster.bootstrap().await?;
     cluster.wait_healthy().await?;
     if args.sql {
-        cluster.layout.sql = Some(SqlServer::start(&cluster.dir, &cluster.layout).await?);
+        let server = SqlServer::start(&cluster.dir, &cluster.layout).await?;
+        cluster.layout.sql = Some(server.clone());
         cluster.dir.save(&cluster.layout)?;
+        if let Err(error) = server.register(&cluster).await {
+            spinner.suspend(|| note(&format!("the console has no SQL: {error:#}")));
+        }
     }
     spinner.finish_and_clear();
     status::run(global).await?;

@@ -12,6 +12,7 @@ use super::wire::check_needs;
 /// Rows of operation ids, a valid query or body, and the required permissions.
 const TABLE: &[(&str, &str, &str)] = &[
     ("list_topics list_groups", "", ""),
+    ("sql", r#"{"sql":"SELECT 1"}"#, ""),
     ("append append_to_key", "{}", "write topic:t"),
     ("append_atomic", r#"{"parts":[{"topic":"t","events":[1]}]}"#, "write topic:t"),
     ("read follow list_keys read_key state history diff prove", "", "read topic:t"),

@@ -3,7 +3,7 @@
 //! docs/settings.md lists them, and says which defaults and bounds differ from Kafka's and why.
 
 use super::Definition;
-use super::Values::{self, Boolean, Int, Long, Ratio, Replicas, Url, Word, Words};
+use super::Values::{self, Address, Boolean, Int, Long, Ratio, Replicas, Url, Word, Words};
 use crate::limits::{SESSION_MS, TOPIC_PARTITIONS_MAX};
 use crate::topic_config::{MAX_BATCH_BYTES_MAX, Setting, TIMESTAMP_TYPES};
 
@@ -102,6 +102,8 @@ pub(super) const OFFSETS_RETENTION: Definition =
         .effect("How long a group without members keeps its offsets; -1: for ever.");
 pub(super) const SCHEMA_REGISTRY: Definition = stored("schema.registry.url", "", Url)
     .effect("The schema registry by which nodes read Avro and Protobuf values.");
+pub(super) const SQL_ADDRESS: Definition = stored("sql.address", "", Address)
+    .effect("The quipu-sql to which nodes pass the SQL of the console and the HTTP API.");
 pub(super) const LATENCY_MODE: Definition =
     stored("latency.mode", "enforce", Word(&["enforce", "observe"]))
         .effect("Whether nodes hold bulk work back, or only report what they would do.");
@@ -121,6 +123,7 @@ pub(super) const CLUSTER: &[Definition] = &[
     PARTITIONS,
     OFFSETS_RETENTION,
     SCHEMA_REGISTRY,
+    SQL_ADDRESS,
     LATENCY_MODE,
     ERASE_WITHIN,
     SCRUB_INTERVAL,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::num::NonZeroU16;
 
 use super::TOPIC;
 use crate::limits::SETTING_VALUE_BYTES_MAX;
@@ -42,6 +43,8 @@ pub enum Values {
     Replicas,
     /// An HTTP or HTTPS URL without a login, or nothing.
     Url,
+    /// `HOST:PORT`, or nothing.
+    Address,
 }
 
 /// Where a value comes from.
@@ -178,6 +181,7 @@ impl Definition {
             Values::Word(words) => words.contains(&text).then(|| text.to_owned()),
             Values::Words(words) => list(&|item| words.contains(&item)),
             Values::Url => (text.is_empty() || is_url(text)).then(|| text.to_owned()),
+            Values::Address => (text.is_empty() || is_address(text)).then(|| text.to_owned()),
             Values::Replicas if text == "*" => Some(text.to_owned()),
             Values::Replicas => list(&|item| {
                 let is_number =
@@ -210,11 +214,19 @@ impl Definition {
             Values::Word(words) => format!("one of {}", words.join(", ")),
             Values::Words(words) => format!("a list of {}", words.join(" and ")),
             Values::Replicas => "a list of PARTITION:NODE, or *".to_owned(),
+            Values::Address => "one HOST:PORT, such as sql.example:5433".to_owned(),
             Values::Url => "one URL such as http://registry:8081; a login belongs into each \
                             node's schema-registry-login"
                 .to_owned(),
         }
     }
+}
+
+fn is_address(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._:[]".contains(&byte);
+    text.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && host.bytes().all(is_allowed) && port.parse::<NonZeroU16>().is_ok()
+    })
 }
 
 fn is_url(text: &str) -> bool {

@@ -18,7 +18,7 @@ pub use self::catalog::TOPIC;
 use self::catalog::{
     AUTO_CREATE_TOPICS, CLUSTER, ERASE_WITHIN, GROUP, GROUP_HEARTBEAT_INTERVAL,
     GROUP_SESSION_TIMEOUT, LATENCY_MODE, NODE, OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY,
-    SCRUB_INTERVAL, SCRUB_RATE,
+    SCRUB_INTERVAL, SCRUB_RATE, SQL_ADDRESS,
 };
 pub use self::definition::{Definition, Edit, EditKind, Source, Values};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -196,6 +196,12 @@ impl Settings {
     #[must_use]
     pub fn schema_registry(&self) -> Option<&str> {
         self.get(&Scope::Cluster, SCHEMA_REGISTRY.name).filter(|url| !url.is_empty())
+    }
+
+    /// The `HOST:PORT` of the cluster's SQL server.
+    #[must_use]
+    pub fn sql_address(&self) -> Option<&str> {
+        self.get(&Scope::Cluster, SQL_ADDRESS.name).filter(|address| !address.is_empty())
     }
 
     /// The session timeout of members with `group.protocol=consumer`, if the group sets one.

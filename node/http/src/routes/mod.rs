@@ -13,6 +13,7 @@ mod integrity;
 mod keys;
 mod read;
 mod search;
+mod sql;
 mod state;
 mod topics;
 
@@ -33,6 +34,7 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(state::diff))
         .routes(routes!(search::get))
         .routes(routes!(search::trace))
+        .routes(routes!(sql::sql))
         .routes(routes!(consume::poll))
         .routes(routes!(consume::commit))
         .routes(routes!(consume::leave))

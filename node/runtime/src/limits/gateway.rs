@@ -12,6 +12,11 @@ pub const GATEWAY_PIPE_BYTES: usize = 256 << 10;
 pub const QUERIES_AT_ONCE_MAX: usize = 8;
 /// Time for a get, trace or fold, with its wait.
 pub const QUERY_WITHIN: Duration = Duration::from_secs(20);
+/// SQL calls that a node passes on at once; others get OVERLOADED.
+pub const SQL_AT_ONCE_MAX: usize = 16;
+/// Time for such a call: more than the server's default limit, whose error says more.
+pub const SQL_WITHIN: Duration = Duration::from_secs(310);
+pub const SQL_WARNINGS_MAX: usize = 10;
 /// JSON values in a state, where 16 bytes of text count as one: 8 MB of text.
 pub const STATE_VALUES_MAX: usize = 500_000;
 /// Lines of a fold. Each rule is compiled for each request.
