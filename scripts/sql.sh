@@ -5,6 +5,7 @@
 #   scripts/sql.sh --lint          runs the linters
 #   scripts/sql.sh --bench ...     runs sql/tests/bench.py, with all programs from $QUIPU_BIN
 #
+# With $QUIPU_SQL it tests that program, and builds none.
 # Exits with 77 if the machine lacks a program that it can't install.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -13,7 +14,9 @@ source scripts/test-environment.sh
 
 use_venv sql sql/tests/requirements.txt
 QUIPU_BIN=$(realpath -m "${QUIPU_BIN:-target/debug}")
-export QUIPU_BIN QUIPU_SQL=$PWD/target/sql/debug/quipu-sql
+is_built=${QUIPU_SQL:+yes}
+QUIPU_SQL=$(realpath -m "${QUIPU_SQL:-target/sql/debug/quipu-sql}")
+export QUIPU_BIN QUIPU_SQL
 export PYTHONPATH=$PWD/client/scenes PYTHONDONTWRITEBYTECODE=1
 unset CARGO_TARGET_DIR
 cd sql/tests
@@ -30,6 +33,8 @@ if [ "${1:-}" = --bench ]; then
 else
   need default-jdk-headless javac -version
   need libpostgresql-jdbc-java test -e /usr/share/java/postgresql.jar
-  cargo build --locked
+  need curl curl --version
+  need chromium chromium --version
+  [ -n "$is_built" ] || cargo build --locked
   pytest "$@"
 fi

@@ -13,11 +13,11 @@ use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
 use datafusion_pg_catalog::pg_catalog::{PgCatalogStaticTables, setup_pg_catalog};
 
 use crate::catalog::{DATABASE, SCHEMA};
-use crate::dialect;
 use crate::error::Result;
 use crate::json::{Function, Operators};
 use crate::limits::QueryLimits;
 use crate::settings::Settings;
+use crate::{dialect, windows};
 
 /// The least memory for each thread of a query. With less, sorts fail where they could spill.
 const THREAD_MEMORY_MIB: usize = 64;
@@ -87,6 +87,7 @@ impl Engine {
             )))
             .with_max_temp_directory_size(u64::from(self.limits.query_disk_mib) << 20);
         let task = TaskContext::from(state).with_runtime(runtime.build_arc()?);
-        Ok(execute_stream(state.create_physical_plan(plan).await?, Arc::new(task))?)
+        let plan = windows::counted(state.create_physical_plan(plan).await?)?;
+        Ok(execute_stream(plan, Arc::new(task))?)
     }
 }

@@ -40,6 +40,7 @@ impl SqlState {
     pub const UNDEFINED_OBJECT: Self = Self("42704");
     pub const UNDEFINED_TABLE: Self = Self("42P01");
     pub const DUPLICATE_TABLE: Self = Self("42P07");
+    pub const DISK_FULL: Self = Self("53100");
     pub const OUT_OF_MEMORY: Self = Self("53200");
     pub const TOO_MANY_CONNECTIONS: Self = Self("53300");
     pub const LIMIT_EXCEEDED: Self = Self("54000");
@@ -82,6 +83,10 @@ impl From<DataFusionError> for SqlError {
     fn from(error: DataFusionError) -> Self {
         let root = error.find_root();
         let state = match root {
+            // It comes as an error of I/O, which names a setting that users don't have.
+            _ if root.message().contains("datafusion.runtime.max_temp_directory_size") => {
+                return SqlState::DISK_FULL.error("the query spills more than --query-disk-mib");
+            }
             DataFusionError::External(cause) => match cause.downcast_ref::<Self>() {
                 Some(own) => return own.clone(),
                 None => SqlState::DATA_EXCEPTION,
@@ -99,7 +104,7 @@ impl From<DataFusionError> for SqlError {
                 return SqlState::NOT_SUPPORTED.error(format!("not supported: {what:.300}"));
             }
             DataFusionError::ResourcesExhausted(what) => {
-                let limits = "the query exceeds --query-memory-mib or --query-disk-mib";
+                let limits = "the query exceeds --query-memory-mib";
                 return SqlState::OUT_OF_MEMORY.error(format!("{limits}: {what}"));
             }
             DataFusionError::SQL(..) => SqlState::SYNTAX,

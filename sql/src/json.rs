@@ -1,18 +1,18 @@
 //! JSON values and PostgreSQL's operators on them. They find a field as the nodes' filters do.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::sync::Arc;
 
 use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int32Array};
-use datafusion::arrow::array::{LargeStringArray, StringArray};
+use datafusion::arrow::array::{LargeStringArray, StringArray, StringBuilder};
 use datafusion::arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{DFSchema, Result, exec_datafusion_err, plan_err};
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{ColumnarValue, ExprSchemable, ScalarFunctionArgs, ScalarUDF};
 use datafusion::logical_expr::{ScalarUDFImpl, Signature, Volatility};
 use datafusion::sql::sqlparser::ast::BinaryOperator;
-use serde::de::{Deserializer, IgnoredAny, MapAccess, Visitor};
+use quipu_client::event::json_field;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -110,6 +110,16 @@ impl ScalarUDFImpl for Udf {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
+        // The commonest call needs no copy of its name for each row.
+        if let [ColumnarValue::Array(all), ColumnarValue::Scalar(name)] = &args.args[..]
+            && let (Function::GetText, Some(Some(name))) = (self.0, name.try_as_str())
+        {
+            let mut texts = StringBuilder::with_capacity(all.len(), 16 * all.len());
+            for json in all.as_string::<i64>() {
+                texts.append_option(json.and_then(|json| text(json_field(json, name)?)));
+            }
+            return Ok(ColumnarValue::Array(Arc::new(texts.finish())));
+        }
         let arrays = ColumnarValue::values_to_arrays(&args.args)?;
         let values = arrays[0].as_string::<i64>().iter();
         let found = values.clone().enumerate().map(|(row, json)| get(json?, &arrays[1], row));
@@ -147,7 +157,7 @@ fn get<'a>(json: &'a str, steps: &ArrayRef, row: usize) -> Option<&'a str> {
         return None;
     }
     let Some(indexes) = steps.as_primitive_opt::<Int64Type>() else {
-        return field(json, steps.as_string::<i32>().value(row));
+        return json_field(json, steps.as_string::<i32>().value(row));
     };
     let elements: Vec<&RawValue> = serde_json::from_str(json).ok()?;
     let index = isize::try_from(indexes.value(row)).ok()?;
@@ -155,43 +165,21 @@ fn get<'a>(json: &'a str, steps: &ArrayRef, row: usize) -> Option<&'a str> {
     elements.get(base.checked_add_signed(index)?).map(|element| element.get())
 }
 
-/// The last field of this name.
-fn field<'a>(json: &'a str, name: &str) -> Option<&'a str> {
-    #[derive(serde::Deserialize)]
-    struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
-    struct Field<'n>(&'n str);
-
-    impl<'a> Visitor<'a> for Field<'_> {
-        type Value = Option<&'a RawValue>;
-
-        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-            f.write_str("an object")
-        }
-
-        fn visit_map<M: MapAccess<'a>>(self, mut fields: M) -> Result<Self::Value, M::Error> {
-            let mut found = None;
-            while let Some((Name(name), value)) = fields.next_entry()? {
-                found = if name == self.0 { Some(value) } else { found };
-            }
-            Ok(found)
-        }
-    }
-    serde_json::Deserializer::from_str(json).deserialize_map(Field(name)).ok()?.map(RawValue::get)
-}
-
 /// As in filters, a number beyond a double's range and a string with half a character are absent.
 fn text(json: &str) -> Option<Cow<'_, str>> {
+    // Only an exponent or hundreds of digits reach that far.
+    let may_be_huge = || json.len() > 300 || json.bytes().max() >= Some(b'E');
     match type_of(json) {
         "null" => None,
         "string" if json.contains('\\') => serde_json::from_str(json).ok().map(Cow::Owned),
         "string" => Some(json.trim_matches('"').into()),
-        "number" if json.parse().is_ok_and(f64::is_infinite) => None,
+        "number" if may_be_huge() && json.parse().is_ok_and(f64::is_infinite) => None,
         _ => Some(json.into()),
     }
 }
 
 fn type_of(json: &str) -> &'static str {
-    match json.trim_start().as_bytes().first() {
+    match json.trim_ascii_start().as_bytes().first() {
         Some(b'{') => "object",
         Some(b'[') => "array",
         Some(b'"') => "string",
@@ -203,7 +191,7 @@ fn type_of(json: &str) -> &'static str {
 
 fn exists(json: &str, name: &str) -> Result<bool> {
     Ok(match type_of(json) {
-        "object" => field(json, name).is_some(),
+        "object" => json_field(json, name).is_some(),
         _ => contains_at_top(&parse(json)?, &name.into()),
     })
 }

@@ -27,6 +27,8 @@ pub const SPARE_CONNECTIONS: usize = 256;
 
 /// Calls that a query has in flight to find the ends of a topic, or to use its indexes.
 pub const LOOKUPS_MAX: usize = 16;
+/// Partitions that each thread of a scan reads at once, so that it does not wait for the nodes.
+pub const FETCHES_MAX: usize = 4;
 
 /// What one query may use.
 #[derive(Debug, Clone, Copy, clap::Args)]

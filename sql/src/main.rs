@@ -2,7 +2,7 @@
 //!
 //! `server` (PostgreSQL's protocol) and `command` (`quipu sql`) each run statements in a `session`.
 //! There `dialect` rewrites a statement for DataFusion, `catalog` finds its tables, `engine` runs
-//! it, `topic` reads the events, and `rows` formats the result.
+//! it (`windows` limits a part of that), `topic` reads the events, and `rows` formats the result.
 
 mod catalog;
 mod command;
@@ -17,6 +17,7 @@ mod server;
 mod session;
 mod settings;
 mod topic;
+mod windows;
 
 use std::io::ErrorKind;
 use std::path::PathBuf;

@@ -68,13 +68,27 @@ def load(cluster, reference, count):
 
 
 def measure(connection, query):
-    """The values, and the median ms of five runs after a first one."""
-    values, times = [value for row in rows(connection, query) for value in row], []
-    for _ in range(5):
-        began = time.perf_counter()
-        rows(connection, query)
-        times.append(1000 * (time.perf_counter() - began))
-    return values, statistics.median(times)
+    """The values, and the ms that they took."""
+    began = time.perf_counter()
+    found = rows(connection, query)
+    return [value for row in found for value in row], 1000 * (time.perf_counter() - began)
+
+
+def compare(name, sql, reference):
+    """Prints the medians of alternating runs, and the first run of each."""
+    ours, theirs = [], []
+    for _ in range(4 if name == "count and mean by type" else 22):
+        (found, our_ms), (expected, their_ms) = (
+            measure(it, QUERIES[name]) for it in (sql, reference)
+        )
+        assert expected and found == pytest.approx(expected), name
+        ours.append(our_ms)
+        theirs.append(their_ms)
+    medians = [statistics.median(times[1:]) for times in (ours, theirs)]
+    cells = [
+        f"{ms:.1f} ms ({times[0]:.0f})" for ms, times in zip(medians, (ours, theirs), strict=True)
+    ]
+    print(f"| {name} | {' | '.join(cells)} | {medians[0] / medians[1]:.2f} |", flush=True)
 
 
 def main():
@@ -87,17 +101,15 @@ def main():
         postgres() as reference,
     ):
         load(cluster, reference, count)
-        print(f"| {count:,} events | Quipu | PostgreSQL | ratio |\n|---|---|---|---|")
+        print(f"| {count:,} events | Quipu (first run) | PostgreSQL | ratio |\n|---|---|---|---|")
         with server(cluster) as (port, process), connect(port) as sql:
             for part, condition in ("a tenth", f"WHERE offset < {count // 60}"), ("all", ""):
                 rows(sql, BY_TYPE.format(condition))
                 status = Path(f"/proc/{process.pid}/status").read_text()
                 peak = int(re.search(r"VmHWM:\s*(\d+)", status)[1]) // 1024
                 print(f"| peak memory after a scan of {part} | {peak} MiB | | |")
-            for name, query in QUERIES.items():
-                (found, ours), (expected, theirs) = measure(sql, query), measure(reference, query)
-                assert expected and found == pytest.approx(expected), name
-                print(f"| {name} | {ours:.1f} ms | {theirs:.1f} ms | {ours / theirs:.2f} |")
+            for name in QUERIES:
+                compare(name, sql, reference)
 
 
 if __name__ == "__main__":

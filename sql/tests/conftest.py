@@ -7,6 +7,8 @@ import pytest
 from cluster import Cluster
 from servers import connect, port_of
 
+pytest_plugins = ["chromium"]
+
 VIEW = """CREATE VIEW departures AS
     SELECT timestamp, key AS aircraft, data->>'carrier' AS carrier, data->>'origin' AS origin,
         (data->>'flight')::int AS flight, (data->>'dep_delay_min')::float AS delay, data AS event

@@ -13,6 +13,7 @@ import psycopg
 
 from cluster import run, until
 
+ENDLESS = "SELECT sum(n % 7) FROM generate_series(1, 1000000000000) AS t(n)"
 COLUMNS = """partition int, "offset" bigint, timestamp timestamptz, key text, id text, type text,
     source text, subject text, headers jsonb, data jsonb"""
 

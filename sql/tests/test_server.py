@@ -1,5 +1,6 @@
 """What a query sees, its limits, views, and who may read."""
 
+import re
 import socket
 import struct
 from concurrent.futures import ThreadPoolExecutor
@@ -10,9 +11,10 @@ from confluent_kafka import Producer
 from psycopg import errors
 
 from cluster import AIRCRAFT, Cluster, until
-from servers import connect, port_of, rows, server
+from servers import ENDLESS, connect, port_of, rows, server
 
-ENDLESS = "SELECT sum(n % 7) FROM generate_series(1, 1000000000000) AS t(n)"
+WIDE = "(SELECT lpad(n::text, 100) AS t FROM generate_series(1, 500000) AS s(n))"
+SORTED = f"SELECT t FROM {WIDE} ORDER BY t DESC"
 
 
 def test_a_killed_leader_and_later_appends_change_no_result(cluster, sql):
@@ -130,16 +132,26 @@ def test_a_query_can_be_cancelled(sql):
     assert "user request" in str(running.exception())
 
 
-def test_a_query_spills_or_fails_within_the_limits(cluster):
-    wide = "(SELECT lpad(n::text, 100) AS t FROM generate_series(1, 500000) AS s(n))"
-    with (
-        server(cluster, "--query-memory-mib=32", "--connections=1") as (port, _),
-        connect(port) as sql,
-    ):
-        plan = str(rows(sql, f"EXPLAIN ANALYZE SELECT t FROM {wide} ORDER BY t DESC"))
-        assert "spilled_rows=500" in plan
-        with pytest.raises(errors.OutOfMemory):
-            sql.execute(f"SELECT count(*) FROM {wide} a JOIN {wide} b USING (t)")
+def test_sorts_groups_and_merge_joins_spill_and_other_operators_fail_at_the_limit(cluster):
+    join = f"SELECT count(*) FROM {WIDE} a JOIN {WIDE} b USING (t)"
+    groups = f"SELECT count(*) FROM (SELECT t FROM {WIDE} GROUP BY t)"
+    with server(cluster, "--query-memory-mib=32") as (port, _), connect(port) as sql:
+        for query in join, f"SELECT t, count(*) OVER () FROM {WIDE} LIMIT 1":
+            with pytest.raises(errors.OutOfMemory):
+                sql.execute(query)
+        running = f"SELECT row_number() OVER () AS n, t FROM {WIDE}"
+        assert rows(sql, f"SELECT max(n), count(t) FROM ({running})") == [(500_000, 500_000)]
+        sql.execute("SET enable_hashjoin = off")
+        for query in SORTED, groups, join:
+            assert re.search(r"spill_count=[1-9]", str(rows(sql, f"EXPLAIN ANALYZE {query}")))
+        assert rows(sql, groups) == rows(sql, join) == [(500_000,)]
+
+
+def test_disk_connections_and_time_have_limits(cluster):
+    flags = "--query-memory-mib=32", "--query-disk-mib=1", "--connections=1"
+    with server(cluster, *flags) as (port, _), connect(port) as sql:
+        with pytest.raises(errors.DiskFull, match="--query-disk-mib"):
+            sql.execute(SORTED)
         with pytest.raises(psycopg.OperationalError, match="too many connections"):
             connect(port)
     with (

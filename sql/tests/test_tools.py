@@ -30,6 +30,7 @@ def url(cluster):
         (r"\dt", "public|flights|table"),
         (r"\d", "public|departures|view"),
         (r"\d flights", "timestamp|timestamp with time zone"),
+        (r"\d flights", "subject|text|||\nheaders|json|||\ndata|json"),
         (r"\d departures", "delay|double precision"),
         (r"\d+ departures", "delay|double precision"),
         (r"\dn", "public"),
@@ -134,4 +135,6 @@ def test_the_commands_of_the_pages_work(tmp_path):
     with Cluster(tmp_path, "--sql") as cluster:
         for language, block in blocks:
             script = f"quipu sql -- {shlex.quote(block)}" if language == "sql" else block
-            cluster.run("bash", "-ec", script.replace("5433", str(port_of(cluster))))
+            script = script.replace("5433", str(port_of(cluster)))
+            script = script.replace("curl localhost:9600", f"curl --fail {cluster.urls[0]}")
+            cluster.run("bash", "-ec", script)

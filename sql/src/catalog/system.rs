@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
+use datafusion::arrow::array::{ArrayRef, Int32Array, RecordBatch, StringArray};
 use datafusion::arrow::compute::cast;
 use datafusion::arrow::datatypes::DataType;
 use datafusion::catalog::{CatalogProvider, CatalogProviderList, MemTable, MemoryCatalogProvider};
 use datafusion::catalog::{MemoryCatalogProviderList, MemorySchemaProvider, SchemaProvider};
+use datafusion::datasource::TableProvider;
 use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
-use datafusion_pg_catalog::pg_catalog::{PgCatalogSchemaProvider, PgCatalogStaticTables};
+use datafusion_pg_catalog::pg_catalog::{
+    PgCatalogSchemaProvider, PgCatalogStaticTables, PgCatalogTable,
+};
+use futures::TryStreamExt;
 
 use super::{DATABASE, SCHEMA};
 use crate::error::Result;
@@ -17,7 +21,7 @@ use crate::rows;
 /// Those of one session, in which a table keeps its OID.
 pub struct SystemTables {
     described: Arc<dyn CatalogProviderList>,
-    pg_catalog: Arc<dyn SchemaProvider>,
+    pg_catalog: PgCatalogSchemaProvider<Arc<dyn CatalogProviderList>, EmptyContextProvider>,
 }
 
 impl SystemTables {
@@ -25,7 +29,7 @@ impl SystemTables {
         let described: Arc<dyn CatalogProviderList> = Arc::new(MemoryCatalogProviderList::new());
         let pg_catalog =
             PgCatalogSchemaProvider::try_new(described.clone(), fixed, EmptyContextProvider)?;
-        Ok(Self { described, pg_catalog: Arc::new(pg_catalog) })
+        Ok(Self { described, pg_catalog })
     }
 
     /// Adds to `database` the two schemas that describe `tables`.
@@ -39,11 +43,49 @@ impl SystemTables {
         // The real one would refer to itself, and never be freed.
         described.register_schema("pg_catalog", Arc::new(MemorySchemaProvider::new()))?;
         self.described.register_catalog(DATABASE.into(), Arc::new(described));
-        database.register_schema("pg_catalog", self.pg_catalog.clone())?;
+        database.register_schema("pg_catalog", Arc::new(self.pg_catalog(&*tables).await?))?;
         database
             .register_schema("information_schema", Arc::new(information_schema(&*tables).await?))?;
         Ok(())
     }
+
+    /// The library's tables, with the types that the columns have in results. It knows no JSON.
+    async fn pg_catalog(&self, described: &dyn SchemaProvider) -> Result<MemorySchemaProvider> {
+        let schema = MemorySchemaProvider::new();
+        for name in self.pg_catalog.table_names() {
+            let table = match self.pg_catalog.build_table_by_name(&name)? {
+                Some(PgCatalogTable::Dynamic(rows)) if name == "pg_attribute" => {
+                    let batch = rows.execute(Arc::default()).try_next().await?;
+                    let batch =
+                        batch.unwrap_or_else(|| RecordBatch::new_empty(rows.schema().clone()));
+                    with_types(&batch, described).await?
+                }
+                Some(table) => table.try_into_table_provider()?,
+                None => continue,
+            };
+            schema.register_table(name, table)?;
+        }
+        Ok(schema)
+    }
+}
+
+/// The library lists the columns in the order of the tables' names.
+async fn with_types(
+    attributes: &RecordBatch,
+    described: &dyn SchemaProvider,
+) -> Result<Arc<dyn TableProvider>> {
+    let mut oids = Vec::new();
+    for name in described.table_names() {
+        let Some(table) = described.table(&name).await? else { continue };
+        oids.extend(table.schema().fields().iter().map(|it| rows::pg_type(it).oid().cast_signed()));
+    }
+    let mut columns = attributes.columns().to_vec();
+    columns[attributes.schema().index_of("atttypid")?] = Arc::new(Int32Array::from(oids));
+    table_of(RecordBatch::try_new(attributes.schema(), columns)?)
+}
+
+fn table_of(batch: RecordBatch) -> Result<Arc<dyn TableProvider>> {
+    Ok(Arc::new(MemTable::try_new(batch.schema(), vec![vec![batch]])?))
 }
 
 /// DataFusion's own has Arrow's names for the types.
@@ -81,11 +123,7 @@ async fn information_schema(all: &dyn SchemaProvider) -> Result<MemorySchemaProv
                 if name == "ordinal_position" { cast(&texts, &DataType::Int32)? } else { texts },
             ));
         }
-        let batch = RecordBatch::try_from_iter(arrays)?;
-        schema.register_table(
-            table.into(),
-            Arc::new(MemTable::try_new(batch.schema(), vec![vec![batch]])?),
-        )?;
+        schema.register_table(table.into(), table_of(RecordBatch::try_from_iter(arrays)?)?)?;
         Ok(())
     };
     let of_table = |rest| format!("table_catalog table_schema table_name {rest}");

@@ -119,6 +119,7 @@ fn acceptor(chain: &Path, key: &Path) -> anyhow::Result<TlsAcceptor> {
 
 impl Server {
     async fn serve(&self, stream: TcpStream) -> anyhow::Result<()> {
+        let closed = socket::closed(&stream)?;
         let mut framed =
             timeout(limits::LOGIN_TIMEOUT, socket::negotiate(stream, self.tls.as_ref())).await??;
         let startup = match timeout(limits::LOGIN_TIMEOUT, framed.try_next()).await?? {
@@ -143,7 +144,12 @@ impl Server {
             let (cancel, _registered) = self.cancellations.register(pid, key.clone());
             socket.feed(Backend::Authentication(Authentication::Ok)).await?;
             socket.feed(Backend::BackendKeyData(BackendKeyData::new(pid, key))).await?;
-            Connection::new(&mut socket, session).serve(&cancel).await
+            tokio::select! {
+                biased;
+                served = Connection::new(&mut socket, session).serve(&cancel) => served,
+                // This ends a query whose client is gone.
+                () = closed => Ok(()),
+            }
         };
         if let Err(error) = served.await {
             let last = Backend::ErrorResponse(error.info("FATAL").into());

@@ -1,6 +1,7 @@
 //! Frames a connection's messages, and refuses those that are too large or malformed.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::BytesMut;
@@ -8,7 +9,8 @@ use futures::SinkExt;
 use pgwire::api::{ClientInfo, DefaultClient, PgWireConnectionState};
 use pgwire::tokio::server::PgWireMessageServerCodec;
 use quipu_secure::Stream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::unix::AsyncFd;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::codec::{Decoder, Encoder, Framed};
@@ -24,6 +26,18 @@ pub type Socket = Framed<Box<dyn Stream>, Codec>;
 type Starting = Framed<Box<dyn Stream>, PgWireMessageServerCodec<()>>;
 
 pub struct Codec(PgWireMessageServerCodec<()>);
+
+/// Completes when the client has closed its connection. It reads nothing.
+pub fn closed(tcp: &TcpStream) -> io::Result<impl Future<Output = ()> + use<>> {
+    let socket = AsyncFd::with_interest(tcp.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
+    Ok(async move {
+        while let Ok(mut readable) = socket.readable().await
+            && !readable.ready().is_read_closed()
+        {
+            readable.clear_ready();
+        }
+    })
+}
 
 /// Answers the requests for encryption. It reads no further, so no plain byte passes as encrypted.
 pub async fn negotiate(mut tcp: TcpStream, tls: Option<&TlsAcceptor>) -> io::Result<Starting> {

@@ -5,9 +5,12 @@ use std::fmt::Write as _;
 use std::ops::Range;
 use std::sync::Arc;
 
-use datafusion::arrow::array::{ArrayRef, Int32Array, Int64Array, LargeStringArray, StringArray};
-use datafusion::arrow::array::{RecordBatch, RecordBatchOptions, TimestampMicrosecondArray};
+use datafusion::arrow::array::{ArrayRef, Int32Array, Int64Array, LargeStringBuilder, RecordBatch};
+use datafusion::arrow::array::{
+    RecordBatchOptions, StringArray, StringBuilder, TimestampMicrosecondArray,
+};
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
+use quipu_client::RecordView;
 use quipu_client::event::{Attribute, Event};
 use serde_json::Value;
 
@@ -19,6 +22,22 @@ pub const TIMES_MS: Range<i64> = -62_135_596_800_000..253_402_300_800_000;
 
 /// The columns that need no schema from a registry.
 pub const OF_RECORD: [&str; 4] = ["partition", "offset", "timestamp", "key"];
+
+/// Takes one event at a time, while its bytes are in the processor's cache.
+pub struct Builder {
+    schema: SchemaRef,
+    row_count: usize,
+    columns: Vec<Column>,
+}
+
+enum Column {
+    Partition(Vec<i32>),
+    /// It was made from the records alone.
+    Complete(ArrayRef),
+    Attribute(Attribute, StringBuilder),
+    Headers(LargeStringBuilder),
+    Data(LargeStringBuilder),
+}
 
 pub fn schema(time_zone: &Arc<str>) -> SchemaRef {
     let mut fields = vec![
@@ -36,33 +55,63 @@ pub fn timestamp_type(time_zone: &Arc<str>) -> DataType {
     DataType::Timestamp(TimeUnit::Microsecond, Some(time_zone.clone()))
 }
 
-pub fn of_events(schema: &SchemaRef, events: &[Event<'_>]) -> Result<RecordBatch> {
-    let each = || events.iter();
-    let attribute = |attribute| texts(each().map(|event| event.attribute(attribute)));
-    batch(schema, events.len(), |field| match field.name().as_str() {
-        "partition" => Arc::new(Int32Array::from_iter(each().map(|it| it.partition.cast_signed()))),
-        "offset" => {
-            Arc::new(Int64Array::from_iter(each().map(|it| it.record.offset.cast_signed())))
+impl Builder {
+    /// The event of each of `records` must then be pushed.
+    pub fn new(schema: &SchemaRef, records: &[RecordView<'_>]) -> Self {
+        let (each, count) = (|| records.iter(), records.len());
+        let attribute = |it| Column::Attribute(it, StringBuilder::with_capacity(count, 16 * count));
+        let json = |bytes: fn(&RecordView<'_>) -> usize| {
+            LargeStringBuilder::with_capacity(count, each().map(bytes).sum())
+        };
+        let columns = schema.fields().iter().map(|field| match field.name().as_str() {
+            "partition" => Column::Partition(Vec::with_capacity(count)),
+            "offset" => Column::Complete(Arc::new(Int64Array::from_iter_values(
+                each().map(|it| it.offset.cast_signed()),
+            ))),
+            "timestamp" => Column::Complete(timestamps(field, each().map(|it| it.timestamp_ms))),
+            "key" => Column::Complete(texts(each().map(|it| it.key))),
+            "id" => attribute(Attribute::Id),
+            "type" => attribute(Attribute::Type),
+            "source" => attribute(Attribute::Source),
+            "subject" => attribute(Attribute::Subject),
+            "headers" => Column::Headers(json(|it| it.headers.size_bytes())),
+            _ => Column::Data(json(|it| it.value.map_or(0, <[u8]>::len))),
+        });
+        Self { schema: schema.clone(), row_count: count, columns: columns.collect() }
+    }
+
+    pub fn push(&mut self, event: &Event<'_>) {
+        for column in &mut self.columns {
+            match column {
+                Column::Partition(numbers) => numbers.push(event.partition.cast_signed()),
+                Column::Complete(_) => {}
+                Column::Attribute(attribute, texts) => {
+                    texts.append_option(event.attribute(*attribute).as_deref().map(text));
+                }
+                Column::Headers(texts) => texts.append_value(headers(event)),
+                Column::Data(texts) => texts.append_option(data(event)),
+            }
         }
-        "timestamp" => timestamps(field, each().map(|it| it.record.timestamp_ms)),
-        "key" => texts(each().map(|it| it.record.key.map(Cow::from))),
-        "id" => attribute(Attribute::Id),
-        "type" => attribute(Attribute::Type),
-        "source" => attribute(Attribute::Source),
-        "subject" => attribute(Attribute::Subject),
-        "headers" => Arc::new(LargeStringArray::from_iter_values(each().map(headers))),
-        _ => Arc::new(LargeStringArray::from_iter(each().map(data))),
-    })
+    }
+
+    pub fn finish(self) -> Result<RecordBatch> {
+        let arrays = self.columns.into_iter().map(|column| match column {
+            Column::Partition(numbers) => Arc::new(Int32Array::from(numbers)) as ArrayRef,
+            Column::Complete(array) => array,
+            Column::Attribute(_, mut texts) => Arc::new(texts.finish()),
+            Column::Headers(mut texts) | Column::Data(mut texts) => Arc::new(texts.finish()),
+        });
+        batch(&self.schema, self.row_count, arrays)
+    }
 }
 
 pub fn batch(
     schema: &SchemaRef,
-    rows: usize,
-    column: impl Fn(&Field) -> ArrayRef,
+    row_count: usize,
+    columns: impl Iterator<Item = ArrayRef>,
 ) -> Result<RecordBatch> {
-    let columns = schema.fields().iter().map(|field| column(field)).collect();
-    let options = RecordBatchOptions::new().with_row_count(Some(rows));
-    Ok(RecordBatch::try_new_with_options(schema.clone(), columns, &options)?)
+    let options = RecordBatchOptions::new().with_row_count(Some(row_count));
+    Ok(RecordBatch::try_new_with_options(schema.clone(), columns.collect(), &options)?)
 }
 
 pub fn timestamps(field: &Field, ms: impl Iterator<Item = i64>) -> ArrayRef {
@@ -70,16 +119,13 @@ pub fn timestamps(field: &Field, ms: impl Iterator<Item = i64>) -> ArrayRef {
     Arc::new(TimestampMicrosecondArray::from_iter(micros).with_data_type(field.data_type().clone()))
 }
 
-pub fn texts<'a>(values: impl Iterator<Item = Option<Cow<'a, [u8]>>>) -> ArrayRef {
-    Arc::new(StringArray::from_iter(values.map(|bytes| match bytes? {
-        Cow::Borrowed(bytes) => Some(text(bytes)),
-        Cow::Owned(bytes) => Some(text(&bytes).into_owned().into()),
-    })))
+pub fn texts<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> ArrayRef {
+    Arc::new(StringArray::from_iter(values.map(|bytes| bytes.map(text))))
 }
 
 /// Bytes that PostgreSQL's text can't hold are written like its `bytea`.
 fn text(bytes: &[u8]) -> Cow<'_, str> {
-    if let Some(text) = str::from_utf8(bytes).ok().filter(|text| !text.contains('\0')) {
+    if let Some(text) = str::from_utf8(bytes).ok().filter(|_| !bytes.contains(&0)) {
         return text.into();
     }
     let mut hex = String::from("\\x");
@@ -101,7 +147,7 @@ fn headers(event: &Event<'_>) -> String {
 /// Data that is not JSON becomes a JSON string.
 fn data<'a>(event: &'a Event<'_>) -> Option<Cow<'a, str>> {
     if let Some(json) = event.json_at(&[]) {
-        return Some(json.trim().into());
+        return Some(json.trim_ascii().into());
     }
     event.error()?;
     Some(Value::from(text(event.data().or(event.record.value)?)).to_string().into())

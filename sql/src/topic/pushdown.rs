@@ -31,7 +31,7 @@ const EXACT_MAX: f64 = 1e15;
 pub struct Pushdown {
     pub partitions: Vec<u32>,
     pub offsets: Range<u64>,
-    /// An upper bound ends no scan, because a late event can follow.
+    /// An upper bound is only in the filter, because a late event can follow.
     pub timestamp_ms_min: Option<i64>,
     pub index: Option<(Index, Vec<String>)>,
     /// In CEL; empty if there is none.

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, stream};
-use quipu_client::{ConsumedRecord, ErrorCode, FetchOptions, FindOptions, Position};
-use quipu_client::{ReadError, ReadKeyOptions, Sought, TopicPartition};
+use quipu_client::{
+    ConsumedRecord, ErrorCode, FetchOptions, FetchedBatches, FindOptions, Position,
+};
+use quipu_client::{ReadError, ReadKeyOptions, RecordView, Sought, TopicPartition};
 
 use super::Scan;
 use super::pushdown::Index;
@@ -16,7 +18,19 @@ use crate::error::{Result, SqlError};
 /// How long one call waits for an index that lags, or for an open transaction.
 const WAIT: Duration = Duration::from_millis(500);
 
-type Page = Vec<ConsumedRecord>;
+pub struct Page {
+    pub partition: u32,
+    /// Its other records are beyond the scan.
+    offsets: Range<u64>,
+    content: Content,
+}
+
+enum Content {
+    Records(Vec<ConsumedRecord>),
+    Batches(FetchedBatches),
+}
+
+const NOTHING: Content = Content::Records(Vec::new());
 
 struct Reader {
     scan: Arc<Scan>,
@@ -47,21 +61,38 @@ pub fn pages(scan: Arc<Scan>, partition: u32) -> impl Stream<Item = Result<Page>
     stream::try_unfold(Reader { scan, partition, offsets, step }, move |mut reader| async move {
         while !reader.offsets.is_empty() {
             let offsets = reader.offsets.clone();
-            let mut page = reader.step().await.map_err(|error| {
-                let SqlError { state, message } = error.into();
-                state.error(format!("{}/{partition}: {message}", reader.scan.topic))
-            })?;
-            page.retain(|record| offsets.contains(&record.offset));
-            if !page.is_empty() {
-                return Ok(Some((page, reader)));
+            let content = reader.step().await.map_err(|it| reader.scan.failure(partition, it))?;
+            if !matches!(&content, Content::Records(records) if records.is_empty()) {
+                return Ok(Some((Page { partition, offsets, content }, reader)));
             }
         }
         Ok(None)
     })
 }
 
+impl Page {
+    pub fn records(&self, scan: &Scan) -> Result<Vec<RecordView<'_>>> {
+        match &self.content {
+            Content::Records(records) => {
+                let wanted = records.iter().filter(|it| self.offsets.contains(&it.offset));
+                Ok(wanted.map(ConsumedRecord::view).collect())
+            }
+            Content::Batches(batches) => {
+                batches.records(self.offsets.end).map_err(|it| scan.failure(self.partition, it))
+            }
+        }
+    }
+}
+
+impl Scan {
+    fn failure(&self, partition: u32, error: ReadError) -> SqlError {
+        let SqlError { state, message } = error.into();
+        state.error(format!("{}/{partition}: {message}", self.topic))
+    }
+}
+
 impl Reader {
-    async fn step(&mut self) -> Result<Page, ReadError> {
+    async fn step(&mut self) -> Result<Content, ReadError> {
         let scan = &self.scan.clone();
         let sought = scan.pushdown.index.as_ref().map_or(&[][..], |(_, values)| values);
         match self.step {
@@ -81,10 +112,10 @@ impl Reader {
             }
             Step::Filter | Step::Fetch => return self.fetch(scan).await,
         }
-        Ok(Page::new())
+        Ok(NOTHING)
     }
 
-    async fn find(&mut self, scan: &Scan, ids: &[String]) -> Result<Page, ReadError> {
+    async fn find(&mut self, scan: &Scan, ids: &[String]) -> Result<Content, ReadError> {
         let ids = Vec::from_iter(ids.iter().map(|id| Sought::Id(id.clone().into())));
         let options = FindOptions { offset: self.offsets.start, max_wait: WAIT, ..<_>::default() };
         let partition = TopicPartition::new(&scan.topic, self.partition);
@@ -94,7 +125,7 @@ impl Reader {
             self.step = Step::SeekTime;
         }
         self.offsets.start = self.offsets.start.max(found.next_offset);
-        Ok(found.records)
+        Ok(Content::Records(found.records))
     }
 
     /// Each partition is asked, because a producer may have put a key into any.
@@ -104,7 +135,7 @@ impl Reader {
         key: &str,
         number: usize,
         after_version: u64,
-    ) -> Result<Page, ReadError> {
+    ) -> Result<Content, ReadError> {
         let partition = Some(self.partition);
         let options = ReadKeyOptions { after_version, partition, ..<_>::default() };
         let (page, next) =
@@ -116,34 +147,37 @@ impl Reader {
                     (page.records.into_iter().map(|it| it.record).collect(), next)
                 }
                 Err(ReadError::KeyGone { version }) if version > after_version => {
-                    (Page::new(), Some(version))
+                    (Vec::new(), Some(version))
                 }
                 Err(ReadError::Call(error))
                     if error.is(ErrorCode::KeysNotIndexed) && (number, after_version) == (0, 0) =>
                 {
                     self.step = Step::SeekTime;
-                    return Ok(Page::new());
+                    return Ok(NOTHING);
                 }
                 Err(error) => return Err(error),
             };
         let number = number + usize::from(next.is_none());
         self.step = Step::ReadKey { number, after_version: next.unwrap_or(0) };
-        Ok(page)
+        Ok(Content::Records(page))
     }
 
-    async fn fetch(&mut self, scan: &Scan) -> Result<Page, ReadError> {
+    async fn fetch(&mut self, scan: &Scan) -> Result<Content, ReadError> {
         let (client, topic) = (&scan.snapshot.client, scan.topic.as_str());
         let (partition, offset) = (self.partition, self.offsets.start);
         let options = FetchOptions { min_bytes: 1, max_wait: WAIT, ..<_>::default() };
         let fetched = if self.step == Step::Filter {
-            client.fetch_where((topic, partition), offset, &scan.pushdown.filter, options).await
+            let filtered =
+                client.fetch_where((topic, partition), offset, &scan.pushdown.filter, options);
+            filtered.await.map(|it| (it.next_offset, Content::Records(it.records)))
         } else {
-            client.fetch(topic, partition, offset, options).await
+            let fetched = client.fetch_batches((topic, partition), offset, options).await;
+            fetched.map(|it| (it.next_offset, Content::Batches(it)))
         };
         match fetched {
-            Ok(fetched) => {
-                self.offsets.start = fetched.next_offset;
-                return Ok(fetched.records);
+            Ok((next_offset, content)) => {
+                self.offsets.start = next_offset;
+                return Ok(content);
             }
             Err(ReadError::OffsetOutOfRange { log_start_offset, .. })
                 if offset < log_start_offset =>
@@ -163,6 +197,6 @@ impl Reader {
             }
             Err(error) => return Err(error),
         }
-        Ok(Page::new())
+        Ok(NOTHING)
     }
 }

@@ -20,7 +20,7 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan, Partitioning};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_client::{ConsumedRecord, EventReader};
+use quipu_client::EventReader;
 
 use super::{Pushdown, Snapshot, columns, reader, state};
 use crate::error::Result;
@@ -85,18 +85,22 @@ impl Scan {
         }
     }
 
-    async fn batch(self: Arc<Self>, page: Vec<ConsumedRecord>) -> Result<RecordBatch> {
+    async fn batch(self: Arc<Self>, page: reader::Page) -> Result<RecordBatch> {
+        let records = page.records(&self)?;
         let mut names = self.schema.fields().iter().map(|field| field.name().as_str());
         let reader = match names.all(|name| columns::OF_RECORD.contains(&name)) {
             true => EventReader::default(),
-            false => self.snapshot.client.event_reader(&self.topic, &page).await?,
+            false => self.snapshot.client.view_reader(&self.topic, &records).await?,
         };
-        let events = Vec::from_iter(page.iter().map(|record| reader.event(record)));
-        let batch = columns::of_events(&self.schema, &events);
-        if let Some((event, why)) = events.iter().find_map(|it| Some((it, it.error()?))) {
-            self.snapshot.warning.note(&self.topic, event.partition, event.record.offset, why);
+        let mut rows = columns::Builder::new(&self.schema, &records);
+        for record in records {
+            let event = reader.event_of_view(page.partition, record);
+            rows.push(&event);
+            if let Some(why) = event.error() {
+                self.snapshot.warning.note(&self.topic, page.partition, event.record.offset, why);
+            }
         }
-        batch
+        rows.finish()
     }
 }
 
@@ -105,8 +109,8 @@ impl DataSource for Source {
         let scan = self.0.clone();
         let own =
             scan.pushdown.partitions.clone().into_iter().skip(number).step_by(scan.stream_count);
-        // With two partitions, the nodes read one while this stream decodes the other.
-        let concurrency = if scan.pushdown.index.is_some() { limits::LOOKUPS_MAX } else { 2 };
+        let concurrency =
+            if scan.pushdown.index.is_some() { limits::LOOKUPS_MAX } else { limits::FETCHES_MAX };
         let rows = MetricBuilder::new(&scan.metrics).output_rows(number);
         let batches = stream::iter(own)
             .flat_map_unordered(concurrency, move |partition| scan.clone().read(partition, &task))

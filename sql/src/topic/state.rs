@@ -139,8 +139,9 @@ async fn fold(
     let (mut states, mut bytes) = (BTreeMap::<_, State>::new(), 0);
     let mut pages = pin!(reader::pages(scan.clone(), partition));
     while let Some(page) = pages.try_next().await? {
-        let reader = scan.snapshot.client.event_reader(&scan.topic, &page).await?;
-        for event in page.iter().map(|record| reader.event(record)) {
+        let records = page.records(scan)?;
+        let reader = scan.snapshot.client.view_reader(&scan.topic, &records).await?;
+        for event in records.into_iter().map(|record| reader.event_of_view(partition, record)) {
             let Some(key) = event.record.key else { continue };
             let state = states.entry(key.to_vec()).or_default();
             state.is_final |= event.time_ms() > at_ms;
@@ -177,11 +178,12 @@ fn heap_bytes(json: &Value) -> usize {
 
 fn batch(schema: &SchemaRef, partition: u32, states: &[(Vec<u8>, State)]) -> Result<RecordBatch> {
     let each = || states.iter().map(|(_, state)| state);
-    columns::batch(schema, states.len(), |field| match field.name().as_str() {
-        "partition" => Arc::new(Int32Array::from_value(partition.cast_signed(), states.len())),
+    let columns = schema.fields().iter().map(|field| match field.name().as_str() {
+        "partition" => Arc::new(Int32Array::from_value(partition.cast_signed(), states.len())) as _,
         "offset" => Arc::new(Int64Array::from_iter(each().map(|it| it.offset.cast_signed()))),
         "timestamp" => columns::timestamps(field, each().map(|it| it.timestamp_ms)),
-        "key" => columns::texts(states.iter().map(|(key, _)| Some(key.into()))),
+        "key" => columns::texts(states.iter().map(|(key, _)| Some(&key[..]))),
         _ => Arc::new(LargeStringArray::from_iter_values(each().map(|it| it.json.to_string()))),
-    })
+    });
+    columns::batch(schema, states.len(), columns)
 }
