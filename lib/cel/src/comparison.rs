@@ -3,13 +3,16 @@
 
 use std::cmp::Ordering::{self, Equal, Greater, Less};
 use std::mem::discriminant;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use cel::Value;
 use cel::common::ast::operators;
 use quipu_batch::BatchHeader;
 
 use crate::input::{Found, Input};
+
+/// The years 1970 to 9999. Other timestamps may have no date, and then no order.
+const DATES_MS: Range<i64> = 0..253_402_300_800_000;
 
 /// `input OPERATOR constant`.
 pub(crate) struct Comparison {
@@ -81,6 +84,13 @@ impl Comparison {
             [Less, Greater] => Some(true),
             _ => None,
         }
+    }
+
+    /// Evaluates a comparison of the record's timestamp, without computing its date.
+    #[inline]
+    pub(crate) fn of_timestamp(&self, ms: i64) -> Option<bool> {
+        let order = (ms, 0).cmp(&self.time?);
+        DATES_MS.contains(&ms).then(|| self.holds_if.contains(&order))
     }
 
     /// Returns the result for all records with timestamps in this range, if it is the same.

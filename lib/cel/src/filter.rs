@@ -282,6 +282,9 @@ impl Condition {
         findings: &Findings<'a>,
     ) -> Option<bool> {
         if let Some(comparison) = &self.comparison {
+            if let Some(truth) = comparison.of_timestamp(event.record.timestamp_ms) {
+                return Some(truth);
+            }
             let found = match (&comparison.input, self.field) {
                 (Input::Data(path), Some(index)) => {
                     spend_on_search(event, path)?;

@@ -165,9 +165,12 @@ fn a_range_of_timestamps_is_ruled_out_exactly_if_none_of_them_matches() {
         for (negation, fraction) in [("", "002"), ("", "0025"), ("!", "002")] {
             let time = format!("timestamp('1970-01-01T00:00:00.{fraction}Z')");
             let filter = Filter::new(&format!("{negation}(timestamp {operator} {time})")).unwrap();
+            let by_date = Filter::new(&format!("{negation}(time {operator} {time})")).unwrap();
             let matches = |timestamp_ms| {
                 let event = Event::new(0, RecordView { timestamp_ms, ..RecordView::default() });
-                filter.evaluate(&event).unwrap().is_wanted()
+                let is_wanted = filter.evaluate(&event).unwrap().is_wanted();
+                assert_eq!(by_date.evaluate(&event).unwrap().is_wanted(), is_wanted);
+                is_wanted
             };
             for range in (0..5).flat_map(|least| (least..5).map(move |most| least..=most)) {
                 let is_exact = (operator, fraction) != ("==", "0025");

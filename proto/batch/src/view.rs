@@ -159,9 +159,12 @@ impl<'a> Rest<'a> {
 
     #[inline(always)]
     fn number(&mut self) -> Result<i64, RecordFault> {
-        // Fast path: most numbers are lengths from 0 to 63, which take one even byte.
-        let (number, taken) = match self.0.first() {
-            Some(byte) if byte & 0x81 == 0 => (i64::from(byte >> 1), 1),
+        // Fast paths: most numbers are lengths below 8,192, which are even in zigzag encoding.
+        let (number, taken) = match *self.0 {
+            [byte, ..] if byte & 0x81 == 0 => (i64::from(byte >> 1), 1),
+            [low, high @ ..0x80, ..] if low & 1 == 0 => {
+                (i64::from(high) << 6 | i64::from((low & 0x7f) >> 1), 2)
+            }
             _ => varint::read_i64(self.0)?,
         };
         self.0 = &self.0[taken..];

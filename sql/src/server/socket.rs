@@ -9,7 +9,6 @@ use futures::SinkExt;
 use pgwire::api::{ClientInfo, DefaultClient, PgWireConnectionState};
 use pgwire::tokio::server::PgWireMessageServerCodec;
 use quipu_secure::Stream;
-use tokio::io::unix::AsyncFd;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -29,12 +28,11 @@ pub struct Codec(PgWireMessageServerCodec<()>);
 
 /// Completes when the client has closed its connection. It reads nothing.
 pub fn closed(tcp: &TcpStream) -> io::Result<impl Future<Output = ()> + use<>> {
-    let socket = AsyncFd::with_interest(tcp.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
+    let copy = TcpStream::from_std(tcp.as_fd().try_clone_to_owned()?.into())?;
     Ok(async move {
-        while let Ok(mut readable) = socket.readable().await
-            && !readable.ready().is_read_closed()
-        {
-            readable.clear_ready();
+        while copy.ready(Interest::READABLE).await.is_ok_and(|ready| !ready.is_read_closed()) {
+            // This clears the readiness, so that the loop waits for the next event.
+            _ = copy.try_io(Interest::READABLE, || Err::<(), _>(io::ErrorKind::WouldBlock.into()));
         }
     })
 }

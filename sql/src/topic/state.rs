@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::array::{Int32Array, Int64Array, LargeStringArray, RecordBatch};
+use datafusion::arrow::array::{ArrayRef, Int32Array, Int64Array, LargeStringArray, RecordBatch};
 use datafusion::arrow::datatypes::SchemaRef;
 use datafusion::catalog::{Session, TableFunctionArgs, TableFunctionImpl, TableProvider};
 use datafusion::common::{Result as PlanResult, ScalarValue, plan_err, project_schema};
@@ -178,12 +178,14 @@ fn heap_bytes(json: &Value) -> usize {
 
 fn batch(schema: &SchemaRef, partition: u32, states: &[(Vec<u8>, State)]) -> Result<RecordBatch> {
     let each = || states.iter().map(|(_, state)| state);
-    let columns = schema.fields().iter().map(|field| match field.name().as_str() {
-        "partition" => Arc::new(Int32Array::from_value(partition.cast_signed(), states.len())) as _,
-        "offset" => Arc::new(Int64Array::from_iter(each().map(|it| it.offset.cast_signed()))),
-        "timestamp" => columns::timestamps(field, each().map(|it| it.timestamp_ms)),
-        "key" => columns::texts(states.iter().map(|(key, _)| Some(&key[..]))),
-        _ => Arc::new(LargeStringArray::from_iter_values(each().map(|it| it.json.to_string()))),
+    let columns = schema.fields().iter().map(|field| -> ArrayRef {
+        match field.name().as_str() {
+            "partition" => Arc::new(Int32Array::from_value(partition.cast_signed(), states.len())),
+            "offset" => Arc::new(Int64Array::from_iter(each().map(|it| it.offset.cast_signed()))),
+            "timestamp" => columns::timestamps(field, each().map(|it| it.timestamp_ms)),
+            "key" => columns::texts(states.iter().map(|(key, _)| Some(&key[..]))),
+            _ => Arc::new(LargeStringArray::from_iter_values(each().map(|it| it.json.to_string()))),
+        }
     });
     columns::batch(schema, states.len(), columns)
 }
