@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use datafusion::execution::memory_pool::FairSpillPool;
 use datafusion::execution::runtime_env::RuntimeEnvBuilder;
 use datafusion::execution::{FunctionRegistry, SendableRecordBatchStream, SessionState};
 use datafusion::execution::{SessionStateBuilder, TaskContext};
@@ -16,11 +15,15 @@ use crate::catalog::{DATABASE, SCHEMA};
 use crate::error::Result;
 use crate::json::{Function, Operators};
 use crate::limits::QueryLimits;
+use crate::memory::QueryMemory;
 use crate::settings::Settings;
 use crate::{dialect, windows};
 
 /// The least memory for each thread of a query. With less, sorts fail where they could spill.
 const THREAD_MEMORY_MIB: usize = 64;
+/// A sort merges one spilled run at a time for this much of its thread's memory. Without a limit it
+/// takes the memory that another sort of the query needs.
+const RUN_MEMORY_MIB: usize = 16;
 
 pub struct Engine {
     pub limits: QueryLimits,
@@ -41,7 +44,7 @@ impl Engine {
         options.target_partitions =
             options.target_partitions.min(memory_mib.div_ceil(THREAD_MEMORY_MIB));
         options.sort_spill_reservation_bytes =
-            options.sort_spill_reservation_bytes.min((memory_mib << 20) / 8);
+            options.sort_spill_reservation_bytes.min((memory_mib << 20) / 32);
         let context = SessionContext::new_with_config(config);
         setup_pg_catalog(&context, DATABASE, EmptyContextProvider).map_err(|error| *error)?;
         context.register_udf(Function::TypeOf.udf().with_aliases(["json_typeof"]));
@@ -66,6 +69,10 @@ impl Engine {
         let options = state.config_mut().options_mut();
         options.execution.time_zone = Some(settings.time_zone().into());
         options.optimizer.prefer_hash_join = settings.is_on("enable_hashjoin");
+        if !options.optimizer.prefer_hash_join {
+            // DataFusion plans no merge join for one thread.
+            options.execution.target_partitions = options.execution.target_partitions.max(2);
+        }
         let functions = state.scalar_functions().values();
         let zoned =
             functions.filter_map(|it| it.inner().with_updated_config(state.config_options()));
@@ -81,10 +88,11 @@ impl Engine {
         state: &SessionState,
         plan: &LogicalPlan,
     ) -> Result<SendableRecordBatchStream> {
+        let memory_mib = self.limits.query_memory_mib as usize;
+        let run_count = memory_mib / state.config().target_partitions() / RUN_MEMORY_MIB;
         let runtime = RuntimeEnvBuilder::new()
-            .with_memory_pool(Arc::new(FairSpillPool::new(
-                (self.limits.query_memory_mib as usize) << 20,
-            )))
+            .with_memory_pool(Arc::new(QueryMemory::new(memory_mib << 20)))
+            .with_max_spill_merge_fan_in(run_count.max(2))
             .with_max_temp_directory_size(u64::from(self.limits.query_disk_mib) << 20);
         let task = TaskContext::from(state).with_runtime(runtime.build_arc()?);
         let plan = windows::counted(state.create_physical_plan(plan).await?)?;

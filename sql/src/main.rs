@@ -2,7 +2,7 @@
 //!
 //! `server` (PostgreSQL's protocol) and `command` (`quipu sql`) each run statements in a `session`.
 //! There `dialect` rewrites a statement for DataFusion, `catalog` finds its tables, `engine` runs
-//! it (`windows` limits a part of that), `topic` reads the events, and `rows` formats the result.
+//! it, `topic` reads the events, and `rows` formats the result. `memory` and `windows` limit it.
 
 mod catalog;
 mod command;
@@ -12,6 +12,7 @@ mod error;
 mod export;
 mod json;
 mod limits;
+mod memory;
 mod rows;
 mod server;
 mod session;

@@ -132,6 +132,10 @@ def test_a_query_can_be_cancelled(sql):
     assert "user request" in str(running.exception())
 
 
+def spills(sql, query):
+    return re.search(r"spill_count=[1-9]", str(rows(sql, f"EXPLAIN ANALYZE {query}")))
+
+
 def test_sorts_groups_and_merge_joins_spill_and_other_operators_fail_at_the_limit(cluster):
     join = f"SELECT count(*) FROM {WIDE} a JOIN {WIDE} b USING (t)"
     groups = f"SELECT count(*) FROM (SELECT t FROM {WIDE} GROUP BY t)"
@@ -141,10 +145,12 @@ def test_sorts_groups_and_merge_joins_spill_and_other_operators_fail_at_the_limi
                 sql.execute(query)
         running = f"SELECT row_number() OVER () AS n, t FROM {WIDE}"
         assert rows(sql, f"SELECT max(n), count(t) FROM ({running})") == [(500_000, 500_000)]
+        assert spills(sql, SORTED) and spills(sql, groups)
+        assert rows(sql, groups) == [(500_000,)]
+    with server(cluster, "--query-memory-mib=128") as (port, _), connect(port) as sql:
         sql.execute("SET enable_hashjoin = off")
-        for query in SORTED, groups, join:
-            assert re.search(r"spill_count=[1-9]", str(rows(sql, f"EXPLAIN ANALYZE {query}")))
-        assert rows(sql, groups) == rows(sql, join) == [(500_000,)]
+        assert spills(sql, join)
+        assert rows(sql, join) == [(500_000,)]
 
 
 def test_disk_connections_and_time_have_limits(cluster):
