@@ -349,20 +349,18 @@ async fn fetched_batches_lend_the_records_before_a_fault_and_then_report_it() {
     });
     let fetch =
         async |offset| client.fetch_batches(("t", 0), offset, FetchOptions::default()).await;
-    let fetched = fetch(0).await.unwrap();
+    let fetched = fetch(1).await.unwrap();
     let values = |end| Vec::from_iter(fetched.records(end).unwrap().iter().map(|it| it.value));
-    assert_eq!((values(9), fetched.next_offset), (vec![Some(&b"a"[..]), Some(b"b")], 2));
-    assert_eq!(values(1).len(), 1);
+    assert_eq!((values(9), fetched.next_offset), (vec![Some(&b"b"[..])], 2));
+    assert_eq!(values(1), []);
     assert!(matches!(fetch(2).await, Err(ReadError::Corrupt { offset: 2, .. })));
 
-    let malformed = fetch(3).await.unwrap();
-    assert_eq!(malformed.records(5).unwrap().len(), 2);
+    let malformed = fetch(4).await.unwrap();
+    assert_eq!(malformed.records(5).unwrap().len(), 1);
     assert!(matches!(malformed.records(6), Err(ReadError::Corrupt { offset: 5, .. })));
 
-    cluster.partition(0, |partition| [1, 2].map(|base| partition.lose(base)));
-    for offset in [0, 1] {
-        assert_eq!(fetch(offset).await.unwrap_err(), ReadError::Gap { expected: 1, found: 3 });
-    }
+    cluster.partition(0, |partition| partition.lose(0));
+    assert_eq!(fetch(0).await.unwrap_err(), ReadError::Gap { expected: 0, found: 1 });
 }
 
 #[tokio::test(start_paused = true)]
