@@ -3,8 +3,8 @@
 
 import { useMemo } from "preact/hooks";
 import uPlot from "uplot";
-import { compact } from "./format";
-import { AXIS, Canvas, COLOURS } from "./plot";
+import { compact, sum } from "./format";
+import { AXIS, Canvas, type CanvasProps, COLOURS } from "./plot";
 
 export interface Rows {
   columns: { name: string; kind: string }[];
@@ -15,35 +15,53 @@ type Series = Map<string, Map<number, number | null>>;
 
 const HEIGHT = 260;
 const BARS_MAX = 50;
-const LABEL_CHARACTERS_MAX = 18;
+const LABEL_CHARACTERS_MAX = 24;
+const CHARACTER_WIDTH = 7;
+/** uPlot has no ticks beyond this. */
+const NUMBER_MAX = 1e30;
+
+const TIME_AXIS: uPlot.Axis = {
+  space: 90,
+  values: (_, times, __, ___, step) =>
+    times.map((seconds) => {
+      const [day = "", time = ""] = new Date(seconds * 1000).toISOString().split("T");
+      return step >= 86_400 ? day : `${time.slice(0, step >= 60 ? 5 : step >= 1 ? 8 : 12)}\n${day}`;
+    }),
+};
 
 export function Chart({ columns, rows }: Rows) {
-  const chart = useMemo(() => chartOf({ columns, rows }), [rows]);
-  if (!chart) return null;
+  const { canvas, note } = useMemo(() => chartOf({ columns, rows }), [rows]);
+  if (!canvas && !note) return null;
   return (
     <section>
-      <Canvas options={chart.options} data={chart.data} />
-      {chart.note && <p class="dim">{chart.note}</p>}
+      {canvas && <Canvas {...canvas} />}
+      {note && <p class="dim">{note}</p>}
     </section>
   );
 }
 
-function chartOf(result: Rows) {
-  const [first] = result.columns;
+function chartOf({ columns, rows: allRows }: Rows): { canvas?: CanvasProps; note?: string } {
+  const [first] = columns;
   const isBars = first?.kind !== "time" && first?.kind !== "number";
-  const rows = isBars ? result.rows.slice(0, BARS_MAX) : result.rows;
-  const all = seriesOf({ ...result, rows }, isBars);
-  const series = [...(all ?? [])].slice(0, isBars ? 1 : COLOURS.length);
+  const rows = isBars ? allRows.slice(0, BARS_MAX) : allRows;
+  if (!first || rows.length < 2) return {};
+  const all = seriesOf({ columns, rows }, isBars);
+  if (!all) return { note: `No chart: a value of ${first.name} repeats. Group by it.` };
+  const series = isBars ? [...all].slice(0, 1) : largest(all);
   const xs = [...new Set(series.flatMap(([, points]) => [...points.keys()]))].sort((a, b) => a - b);
-  if (!first || !all || xs.length < 2) return;
+  const [least = 0, most = 0] = [xs[0], xs.at(-1)];
+  if (xs.length < 2) return {};
+  // uPlot never ends its search for ticks that a double can't tell apart.
+  if (most - least < 1e-12 * Math.max(Math.abs(least), Math.abs(most))) {
+    return { note: `No chart: the values of ${first.name} are too close for their size.` };
+  }
 
-  const label = (index: number) => (index in rows ? (rows[index]?.[0] ?? "NULL") : "");
-  const short = (index: number) => label(index).slice(0, LABEL_CHARACTERS_MAX);
-  const bars = isBars && {
-    paths: uPlot.paths.bars?.({ size: [0.7, 80] }),
-    points: { show: false },
-  };
-  const options: Omit<uPlot.Options, "width"> = {
+  const label = (index: number) =>
+    rows[index]
+      ?.flatMap((value, at) => (at === 0 || columns[at]?.kind === "text" ? (value ?? "NULL") : []))
+      .join(" ") ?? "";
+  const bars = { paths: uPlot.paths.bars?.({ size: [0.7, 80] }), points: { show: false } };
+  const options: CanvasProps["options"] = {
     height: HEIGHT,
     tzDate: (seconds) => uPlot.tzDate(new Date(seconds * 1000), "Etc/UTC"),
     scales: {
@@ -51,30 +69,51 @@ function chartOf(result: Rows) {
       y: { range: (_, least, most) => [Math.min(0, 1.1 * least), Math.max(0, 1.1 * most) || 1] },
     },
     axes: [
-      {
-        ...AXIS,
-        ...(isBars && { incrs: [1, 2, 5, 10], space: 110, values: (_, at) => at.map(short) }),
-      },
-      { ...AXIS, size: 62, values: (_, values) => values.map(compact) },
+      { ...AXIS, ...(isBars ? barAxis(xs, label) : first.kind === "time" && TIME_AXIS) },
+      { ...AXIS, size: 62, values: (_, values) => values.map(tick) },
     ],
     series: [
       {
         label: first.kind === "time" ? `${first.name} (UTC)` : first.name,
+        ...(first.kind === "time" && { value: "{YYYY}-{MM}-{DD} {HH}:{mm}:{ss}" }),
         ...(isBars && { value: (_, index) => label(index) }),
       },
       ...series.map(([label], index) => {
         const stroke = COLOURS[index];
-        return { label, stroke, width: 2, spanGaps: true, ...(bars && { ...bars, fill: stroke }) };
+        return { label, stroke, width: 2, ...(isBars && { ...bars, fill: stroke }) };
       }),
     ],
   };
-  const ys = series.map(([, points]) => xs.map((x) => points.get(x) ?? null));
-  const notes = [
-    series.length < all.size && `${series.length} of ${all.size} series`,
-    rows.length < result.rows.length && `the first ${rows.length} rows`,
+  // A line breaks at `null`, and passes over `undefined`, where only other series have rows.
+  const ys = series.map(([, points]) => xs.map((x) => points.get(x)));
+  const cuts = [
+    series.length < all.size &&
+      `the ${isBars ? "first" : "largest"} ${series.length} of ${all.size} series`,
+    rows.length < allRows.length && `the first ${rows.length} rows`,
   ].filter(Boolean);
-  const note = notes.length > 0 && `The chart has ${notes.join(", and ")}.`;
-  return { options, data: [xs, ...ys] as uPlot.AlignedData, note };
+  const note = cuts.length ? `The chart has ${cuts.join(", and ")}.` : undefined;
+  return { canvas: { options, data: [xs, ...ys] }, note };
+}
+
+function barAxis(xs: number[], label: (index: number) => string): uPlot.Axis {
+  const short = (index: number) => label(index).slice(0, LABEL_CHARACTERS_MAX);
+  const space = 16 + CHARACTER_WIDTH * Math.max(...xs.map((x) => short(x).length));
+  return { incrs: [1, 2, 5, 10, 25], space, values: (_, indexes) => indexes.map(short) };
+}
+
+function tick(value: number): string {
+  const size = Math.abs(value);
+  return size && (size < 0.001 || size >= 1e15) ? value.toExponential(1) : compact(value);
+}
+
+/** As many series as there are colours, by their names. */
+function largest(all: Series) {
+  const sized = [...all].map((series) => ({
+    series,
+    size: sum([...series[1].values()].map((value) => Math.abs(value ?? 0))),
+  }));
+  const chosen = sized.sort((a, b) => b.size - a.size).slice(0, COLOURS.length);
+  return chosen.map(({ series }) => series).sort(([a], [b]) => a.localeCompare(b));
 }
 
 /** Returns nothing if a series would have two values at one place. */
@@ -104,5 +143,5 @@ function numberOf(text?: string | null, kind?: string): number | null {
   const [day, time = "00:00"] = text.split(" ");
   const zoned = /[+-]/.test(time) ? time.replace(/[+-]\d\d$/, "$&:00") : `${time}Z`;
   const number = kind === "time" ? Date.parse(`${day}T${zoned}`) / 1000 : Number(text);
-  return Number.isFinite(number) ? number : null;
+  return Math.abs(number) < NUMBER_MAX ? number : null;
 }

@@ -21,7 +21,7 @@ interface PlotProps {
   format: (value?: number | null) => string;
 }
 
-interface CanvasProps {
+export interface CanvasProps {
   /** Only the first options count. */
   options: Omit<uPlot.Options, "width">;
   data: uPlot.AlignedData;

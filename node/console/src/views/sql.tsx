@@ -1,6 +1,6 @@
 // An editor for SQL, and the result as a table and a chart.
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { href, type Params } from "../address";
 import { send, useGet } from "../api";
 import { Chart, type Rows } from "../chart";
@@ -14,6 +14,8 @@ interface Answer extends Rows {
 }
 
 interface State {
+  /** The statements that the rest is about. */
+  sql?: string;
   running?: AbortController;
   answer?: Answer & { ms: number; endedAt: number };
   error?: Error;
@@ -27,20 +29,23 @@ const WAIT_MS = 320_000;
 export function Sql({ params }: { params: Params }) {
   const editor = useRef<HTMLTextAreaElement>(null);
   const [{ running, answer, error }, setState] = useState<State>({});
-  useEffect(() => void (editor.current!.value = params.sql ?? ""), [params.sql]);
+  useLayoutEffect(() => {
+    editor.current!.value = params.sql ?? sessionStorage.getItem("sql") ?? "";
+    setState((state) => (state.sql === params.sql ? state : {}));
+  }, [params.sql]);
   useEffect(() => () => running?.abort(), [running]);
 
   const run = async () => {
     const [sql, own, began] = [editor.current!.value, new AbortController(), performance.now()];
     location.assign(href("sql", { sql }));
-    setState({ running: own });
+    setState({ sql, running: own });
     const body = JSON.stringify({ sql, limit: ROWS_MAX });
     const call = { body, signal: own.signal, waitMs: WAIT_MS, parseJson: JSON.parse };
     const next: State = await send<Answer>("POST", "/v1/sql", call).then(
       (answer) => ({ answer: { ...answer, ms: performance.now() - began, endedAt: Date.now() } }),
       (error: Error) => ({ error }),
     );
-    if (!own.signal.aborted) setState(next);
+    if (!own.signal.aborted) setState({ sql, ...next });
   };
   return (
     <>
@@ -56,9 +61,10 @@ export function Sql({ params }: { params: Params }) {
             <span>Statements, in PostgreSQL’s dialect; Ctrl+Enter runs them</span>
             <textarea
               ref={editor}
-              rows={7}
+              rows={5}
               required
               spellcheck={false}
+              onInput={(event) => sessionStorage.setItem("sql", event.currentTarget.value)}
               onKeyDown={(event) => {
                 if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
                   event.currentTarget.form?.requestSubmit();
@@ -74,7 +80,7 @@ export function Sql({ params }: { params: Params }) {
           )}
           <Failure error={error} />
         </form>
-        {!params.sql && <Examples />}
+        <Examples />
       </section>
       {answer && <Result key={answer.endedAt} answer={answer} ms={answer.ms} />}
     </>
@@ -96,6 +102,7 @@ function Examples() {
   };
   return (
     <p class="row">
+      <span class="dim">Examples:</span>
       {Object.entries(examples).map(([name, sql]) => (
         <a href={href("sql", { sql })}>{name}</a>
       ))}
@@ -115,7 +122,8 @@ function Result({ answer, ms }: { answer: Answer; ms: number }) {
         </p>
         {more && (
           <p class="notice warning">
-            There are more rows, and later statements may not have run. Use LIMIT, or quipu sql.
+            The result was cut here, and any statement after this one may not have run. psql and
+            quipu sql have no such limit.
           </p>
         )}
         {warnings.map((warning) => (
