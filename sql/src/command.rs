@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use datafusion::arrow::array::{ArrayRef, RecordBatch, StringArray};
-use datafusion::arrow::datatypes::{DataType, Schema};
+use datafusion::arrow::datatypes::{DataType, FieldRef, Schema};
 use datafusion::arrow::util::pretty::pretty_format_batches;
 use datafusion::execution::SendableRecordBatchStream as Batches;
 use datafusion::parquet::arrow::ArrowWriter;
@@ -128,8 +128,13 @@ async fn copy(export: &Export, batches: Batches) -> Result<usize> {
 async fn write(export: &Export, mut batches: Batches, mut out: impl Write + Send) -> Result<usize> {
     let mut count = 0;
     if export.is_parquet {
+        let schema = batches.schema();
+        let is_interval = |it: &&FieldRef| matches!(it.data_type(), DataType::Interval(_));
+        if let Some(name) = schema.fields().iter().find(is_interval).map(|it| it.name()) {
+            anyhow::bail!("intervals in Parquet are not supported; use extract(epoch FROM {name})");
+        }
         let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
-        let mut writer = ArrowWriter::try_new(&mut out, batches.schema(), Some(properties))?;
+        let mut writer = ArrowWriter::try_new(&mut out, schema, Some(properties))?;
         while let Some(batch) = next(&mut batches).await? {
             count += batch.num_rows();
             writer.write(&batch)?;

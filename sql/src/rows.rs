@@ -130,6 +130,10 @@ fn explains(plan: &LogicalPlan) -> bool {
 
 fn column(field: &FieldRef) -> FieldRef {
     let data_type = match field.data_type() {
+        DataType::List(item) if let DataType::Timestamp(_, zone) = item.data_type() => {
+            DataType::new_list(DataType::Timestamp(TimeUnit::Microsecond, zone.clone()), true)
+        }
+        DataType::Time64(_) => DataType::Time64(TimeUnit::Microsecond),
         DataType::Int8 => DataType::Int16,
         DataType::UInt64 => DataType::Int64,
         // Spark reads no nanoseconds from Parquet, either.

@@ -1,5 +1,6 @@
 """SQL through a node: the HTTP API and the console."""
 
+import re
 import socket
 import threading
 from base64 import b64encode
@@ -35,6 +36,8 @@ def test_an_answer_says_what_it_leaves_out(cluster):
         assert (len(answer["rows"]), answer["more"]) == (3, more)
     wide = ask(cluster, "SELECT repeat('x', 1100000) FROM generate_series(1, 9)")
     assert (len(wide["rows"]), wide["more"]) == (4, True)
+    escaped = {"sql": "SELECT repeat(chr(1), 4000) FROM generate_series(1, 1000)"}
+    assert len(cluster.send("POST", "sql", escaped).data) < 5_000_000
     topic = cluster.topic(1)
     cluster.quipu("append", topic, input="placed")
     assert "not JSON" in ask(cluster, f'SELECT data FROM "{topic}"')["warnings"][0]
@@ -56,11 +59,14 @@ def test_a_refusal_is_a_problem(cluster, statement, status, detail):
     assert (problem["status"], detail in problem["detail"]) == (status, True), problem
 
 
-def test_a_missing_or_wrong_server_is_named_and_a_closed_call_ends_its_query(tmp_path):
+def test_a_missing_or_wrong_server_is_named_and_a_closed_call_ends_its_query(tmp_path, cluster):
+    other = port_of(cluster)
     with Cluster(tmp_path, "-n", 1) as cluster:
         assert "sql.address" in ask(cluster, "SELECT 1")["detail"]
         with pytest.raises(AssertionError, match="HOST:PORT"):
             cluster.quipu("cluster", "set", "sql.address=postgresql://localhost")
+        cluster.quipu("cluster", "set", f"sql.address=127.0.0.1:{other}")
+        assert "serves another cluster" in ask(cluster, "SELECT 1")["detail"]
         with server(cluster, "--connections=1") as (port, _):
             cluster.quipu("cluster", "set", f"sql.address=127.0.0.1:{port}")
             with pytest.raises(urllib3.exceptions.TimeoutError):
@@ -83,7 +89,8 @@ def test_a_node_passes_on_its_callers_login_and_only_by_tls(tmp_path):
         for login in f"Basic {b64encode('ann:pässword'.encode()).decode()}", f"Bearer {token}":
             headers = {"Authorization": login}
             assert ask(cluster, "SELECT data FROM mine", headers)["rows"] == [["1"]]
-            assert ask(cluster, "SELECT data FROM theirs", headers)["status"] == 403
+            denied = ask(cluster, "SELECT data FROM theirs", headers)
+            assert denied["code"] == "PERMISSION_DENIED" and denied["code"] not in denied["detail"]
 
         def ask_for_a_password():
             with plain.accept()[0] as node:
@@ -121,6 +128,16 @@ def test_the_console_has_an_editor_a_table_and_a_chart(cluster, page):
     run("SELECT carrier, count(*) FROM departures GROUP BY 1 ORDER BY 2 DESC")
     expect(page.locator(".u-label")).to_have_text(["carrier", "count"])
     save(page, "sql-bars")
+
+    page.go_back()
+    expect(page.get_by_label("Statements")).to_have_value(re.compile("time_bucket"))
+    expect(page.get_by_role("status")).to_have_count(0)
+    for values, reason in [
+        ("(1, 1), (1, 2)", "repeats"),
+        ("(1700000000000000000, 1), (1700000000000000256, 2)", "too close"),
+    ]:
+        run(f"VALUES {values}")
+        expect(page.get_by_text("No chart")).to_contain_text(reason)
 
     markup = "<img src=x onerror=fail()>#"
     run(f"""SELECT '{markup}' AS "{markup}", NULL AS "1", 9007199254740993 AS "0" """)

@@ -128,6 +128,15 @@ def test_duckdb_reads_an_export_that_a_failed_one_leaves_alone(cluster, sql, tar
     assert duckdb.sql(f"{query} FROM '{file}'").fetchall() == rows(sql, f"{query} FROM departures")
 
 
+def test_parquet_has_no_nanoseconds_and_refuses_intervals(cluster):
+    cluster.quipu("sql", "COPY (SELECT ARRAY[now()] AS a, now()::time AS b) TO 'times.parquet'")
+    schema = f"parquet_schema('{cluster.folder}/times.parquet')"
+    types = duckdb.sql(f"SELECT converted_type FROM {schema} WHERE type = 'INT64'").fetchall()
+    assert types == [("TIMESTAMP_MICROS",), ("TIME_MICROS",)]
+    with pytest.raises(AssertionError, match="extract.epoch FROM a"):
+        cluster.quipu("sql", "COPY (SELECT now() - now() AS a) TO 'spans.parquet'")
+
+
 def test_the_commands_of_the_pages_work(tmp_path):
     pages = "".join((ROOT / page).read_text() for page in ("docs/sql.md", "README.md"))
     blocks = re.findall(r"^```(sh sql|sql)\n(.*?)^```", pages, re.M | re.S)

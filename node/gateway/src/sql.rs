@@ -22,6 +22,8 @@ use node_service::error::{ApiError, Outcome};
 const TLS_REQUEST: [u8; 4] = [0x04, 0xd2, 0x16, 0x2f];
 const VERSION: [u8; 4] = [0, 3, 0, 0];
 const PASSWORD_REQUEST: [u8; 4] = [0, 0, 0, 3];
+const ADVICE: &str = "run `quipu cluster up --sql`, or start quipu-sql and run `quipu cluster set \
+                      sql.address=HOST:PORT`";
 
 /// The result of the last statement that ran.
 #[derive(Debug, Default)]
@@ -60,21 +62,20 @@ impl Session {
             let _permit = self.gateway.statements.take()?;
             let opened = timeout(limits::CALL_WITHIN, self.open(&address, login)).await;
             let mut connection = opened.unwrap_or_else(late).map_err(|failure| {
-                failure
-                    .into_error(&format!("can't reach quipu-sql at {address}"), Outcome::Definite)
+                let text = |error| format!("can't reach quipu-sql at {address}: {error}; {ADVICE}");
+                failure.into_error(text, Outcome::Definite)
             })?;
             let result = timeout(limits::SQL_WITHIN, connection.query(statements, rows_max)).await;
             result.unwrap_or_else(late).map_err(|failure| {
-                failure
-                    .into_error(&format!("no answer from quipu-sql at {address}"), Outcome::Unknown)
+                let text = |error| format!("no answer from quipu-sql at {address}: {error}");
+                failure.into_error(text, Outcome::Unknown)
             })
         };
         self.ctx.unless_stopped(call).boxed()
     }
 
     async fn sql_address(&self) -> ApiResult<Address> {
-        let missing = "this cluster has no SQL server; run `quipu cluster up --sql`, or start \
-                       quipu-sql and run `quipu cluster set sql.address=HOST:PORT`";
+        let missing = format!("this cluster has no SQL server; {ADVICE}");
         let metadata = self.fresh_metadata().await?;
         let text = metadata.settings().sql_address();
         let address = text.ok_or_else(|| ApiError::new(ErrorCode::NotSupported, missing))?.parse();
@@ -103,6 +104,8 @@ impl Session {
         };
         let mut connection = Connection(BufReader::new(stream));
         connection.send(b"", &[&VERSION, &b"user\0"[..], user.as_bytes(), b"\0\0"]).await?;
+        let own_cluster = format!("quipu.cluster_id\0{}\0", self.ctx.cluster_node()?.cluster_id());
+        let mut is_of_own_cluster = false;
         loop {
             match connection.receive().await? {
                 (b'R', body) if body == PASSWORD_REQUEST[..] => {
@@ -114,7 +117,13 @@ impl Session {
                         secret.ok_or(ApiError::new(ErrorCode::Unauthenticated, missing))?;
                     connection.send(b"p", &[secret.expose().as_bytes(), b"\0"]).await?;
                 }
-                (b'Z', _) => return Ok(connection),
+                (b'S', parameter) => is_of_own_cluster |= parameter == own_cluster,
+                (b'Z', _) if is_of_own_cluster => return Ok(connection),
+                (b'Z', _) => {
+                    let message =
+                        format!("sql.address: {address} serves another cluster; {ADVICE}");
+                    return Err(ApiError::new(ErrorCode::InvalidConfig, message).into());
+                }
                 _ => {}
             }
         }
@@ -136,7 +145,9 @@ impl Connection {
                     return Ok(SqlResult { has_more: true, ..result });
                 }
                 b'D' => {
-                    bytes += body.len();
+                    // In JSON, a control character takes six bytes.
+                    bytes +=
+                        body.len() + 5 * body.iter().filter(|it| (1..b' ').contains(*it)).count();
                     result.rows.push(list(body, value)?);
                 }
                 b'C' => result.command = Some(text(&mut body)),
@@ -171,13 +182,12 @@ impl Connection {
 }
 
 impl Failure {
-    fn into_error(self, what: &str, outcome: Outcome) -> ApiError {
+    fn into_error(self, text: impl FnOnce(io::Error) -> String, outcome: Outcome) -> ApiError {
         match self {
             Self::Refused(error) => error,
-            Self::Connection(error) => ApiError {
-                outcome,
-                ..ApiError::new(ErrorCode::TimedOut, format!("{what}: {error}"))
-            },
+            Self::Connection(error) => {
+                ApiError { outcome, ..ApiError::new(ErrorCode::TimedOut, text(error)) }
+            }
         }
     }
 }
@@ -213,7 +223,8 @@ fn refusal(body: &[u8]) -> ApiError {
         _ => ErrorCode::InvalidArgument,
     };
     let outcome = if code == ErrorCode::TimedOut { Outcome::Unknown } else { Outcome::Definite };
-    ApiError { outcome, ..ApiError::new(code, format!("{} (SQLSTATE {state})", field(body, b'M'))) }
+    let message = field(body, b'M').replace(&format!("{}: ", code.as_str_name()), "");
+    ApiError { outcome, ..ApiError::new(code, format!("{message} (SQLSTATE {state})")) }
 }
 
 /// The first messages of a connection have an empty `kind`.

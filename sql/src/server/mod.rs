@@ -18,7 +18,7 @@ use pgwire::api::auth::protocol_negotiation;
 use pgwire::api::{
     ClientInfo, ConnectionManager, PidSecretKeyGenerator, RandomPidSecretKeyGenerator,
 };
-use pgwire::messages::startup::{Authentication, BackendKeyData};
+use pgwire::messages::startup::{Authentication, BackendKeyData, ParameterStatus};
 use pgwire::messages::{PgWireBackendMessage as Backend, PgWireFrontendMessage as Frontend};
 use quipu_client::{ConnectOptions, Secret};
 use tokio::net::{TcpListener, TcpStream};
@@ -141,9 +141,14 @@ impl Server {
             let full =
                 |_| SqlState::TOO_MANY_CONNECTIONS.error("too many connections; see --connections");
             let _permit = self.sessions.try_acquire().map_err(full)?;
+            let cluster = session.client.admin().describe_cluster().await?;
             let (cancel, _registered) = self.cancellations.register(pid, key.clone());
             socket.feed(Backend::Authentication(Authentication::Ok)).await?;
             socket.feed(Backend::BackendKeyData(BackendKeyData::new(pid, key))).await?;
+            // A node passes statements only to a server of its own cluster.
+            let id = cluster.cluster_id.unwrap_or_default();
+            let status = ParameterStatus::new("quipu.cluster_id".into(), id);
+            socket.feed(Backend::ParameterStatus(status)).await?;
             tokio::select! {
                 biased;
                 served = Connection::new(&mut socket, session).serve(&cancel) => served,
