@@ -22,8 +22,8 @@ use crate::{dialect, windows};
 /// The least memory for each thread of a query. With less, sorts fail where they could spill.
 const THREAD_MEMORY_MIB: usize = 64;
 /// A sort merges one spilled run at a time for this much of its thread's memory. Without a limit it
-/// takes the memory that another sort of the query needs.
-const RUN_MEMORY_MIB: usize = 16;
+/// takes the memory that another sort of the query needs. A run of 1 kB rows needs 32 MiB.
+const RUN_MEMORY_MIB: usize = 64;
 
 pub struct Engine {
     pub limits: QueryLimits,

@@ -153,6 +153,12 @@ def test_sorts_groups_and_merge_joins_spill_and_other_operators_fail_at_the_limi
         assert rows(sql, join) == [(500_000,)]
 
 
+def test_a_sort_of_wide_rows_spills_with_the_default_limits(sql):
+    wide = "SELECT i, repeat('x', 1000) || i AS s FROM generate_series(1, 900000) t(i)"
+    numbered = f"SELECT row_number() OVER (ORDER BY i DESC) AS n, s FROM ({wide})"
+    assert rows(sql, f"SELECT max(n), max(length(s)) FROM ({numbered})") == [(900_000, 1_006)]
+
+
 def test_disk_connections_and_time_have_limits(cluster):
     flags = "--query-memory-mib=32", "--query-disk-mib=1", "--connections=1"
     with server(cluster, *flags) as (port, _), connect(port) as sql:
