@@ -21,8 +21,7 @@ pub struct FetchedBatches {
 }
 
 impl Client {
-    /// Like [`Client::fetch`], but allocates nothing for each record, and so is several times
-    /// faster.
+    /// Like [`Client::fetch`], but copies no record out of its batch.
     ///
     /// # Errors
     /// As [`Client::fetch`]. A malformed record is reported by [`FetchedBatches::records`].

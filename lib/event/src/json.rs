@@ -1,7 +1,7 @@
 //! Finds values in JSON text, without building the others.
 //!
-//! Filters and SQL spend most of their time here. This scanner takes half the time of `serde_json`,
-//! and accepts the same texts. Replicas find ids with it, so its results must never change.
+//! Filters and SQL call it for every event. It is faster than `serde_json`, and accepts the same
+//! texts. Replicas find ids with it, so its results must never change.
 
 use std::borrow::Cow;
 
