@@ -35,8 +35,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "quipu/v1/transactions.proto",
         "quipu/v1/latency.proto",
         "quipu/v1/integrity.proto",
+        "quipu/v1/backup.proto",
         "quipu/v1/admin.proto",
         "quipu/v1/access.proto",
+        "quipu/peer/v1/backup.proto",
         "quipu/peer/v1/peer.proto",
     ];
     println!("cargo:rerun-if-changed=quipu");
@@ -47,7 +49,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = prost_build::Config::new();
     let latency = ["DescribeLatencyResponse", "NodeLatency", "TargetLatency", "FlowLatency"];
     let integrity = ["DescribeIntegrityResponse", "NodeIntegrity", "Scrub", "Erasure"];
-    for as_json in [latency, integrity].concat() {
+    let backup = ["BackupStatus", "TopicStorage", "DeletedTopic", "RestoreProgress"];
+    for as_json in [latency, integrity, backup].concat() {
         config.type_attribute(as_json, "#[derive(serde::Serialize)]");
     }
     // Sorted maps give a message the same bytes in every run of a simulation.

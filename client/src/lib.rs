@@ -143,7 +143,9 @@ pub use options::ConnectOptions;
 pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};
 pub use quipu_batch::{Envelope, Header, ProducerIdentity, RecordView};
 pub use quipu_event as event;
-pub use quipu_proto::v1::{DescribeIntegrityResponse, Erasure, ProveRequest};
+pub use quipu_proto::v1::{
+    BackupStatus, DescribeIntegrityResponse, Erasure, ProveRequest, RestoreProgress, RestoreRequest,
+};
 pub use quipu_secure::Secret;
 pub use read::{FetchOptions, Fetched, Offsets, Position, ReadLevel};
 pub use record::{AppendRecord, ConsumedRecord, ProduceRecord, TopicPartition};

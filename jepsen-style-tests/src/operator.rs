@@ -26,6 +26,7 @@ use crate::history::{Answer, Call};
 use crate::nemesis::LeaderCache;
 use crate::plan::Plan;
 use crate::violation::Violation;
+use crate::workload::backup::BackupWorkload;
 use crate::workload::compaction::CompactionWorkload;
 use crate::workload::events::EventWorkload;
 use crate::workload::transactions::TransactionWorkload;
@@ -64,6 +65,7 @@ pub struct Operator {
     pub event_workload: Option<EventWorkload>,
     pub transactions: Rc<TransactionWorkload>,
     pub compaction: Rc<CompactionWorkload>,
+    pub backup: Rc<BackupWorkload>,
     pub violation_sink: ViolationSink,
 }
 
@@ -105,6 +107,8 @@ impl Operator {
         require("the end of all transactions", SERVES_WITHIN, final_state).await?;
         let final_state = async || Box::pin(self.compaction.read_final_state(&client)).await;
         require("the end of all erasures", SERVES_WITHIN * 2, final_state).await?;
+        let final_state = async || Box::pin(self.backup.read_final_state(&client)).await;
+        require("a restore of the present", SERVES_WITHIN * 2, final_state).await?;
         self.fetch_group_offsets(&client, plan.topic.partitions).await
     }
 

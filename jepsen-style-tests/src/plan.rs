@@ -65,6 +65,8 @@ pub struct Plan {
     pub has_transactions: bool,
     #[serde(default)]
     pub has_compaction: bool,
+    #[serde(default)]
+    pub has_backup: bool,
     /// The appends of each such client before it sets `keys=indexed`; with 0 the topic begins so.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub appends_before_key_index: u32,
@@ -233,6 +235,7 @@ impl Plan {
             aggregates: 0,
             has_transactions: false,
             has_compaction: false,
+            has_backup: false,
             appends_before_key_index: 0,
             events: None,
             guests: 0,
@@ -267,6 +270,7 @@ impl Plan {
                     ..plan
                 }
             }
+            Workload::Backup => plan.with_backup(&mut rng),
             Workload::Aggregates => plan.with_aggregates(&mut rng),
             Workload::Kafka => plan.with_kafka(&mut rng),
             Workload::Events => plan.with_events(&mut rng),

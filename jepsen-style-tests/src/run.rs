@@ -27,6 +27,7 @@ use crate::report::{self, Finding, Report};
 use crate::trace::Trace;
 use crate::violation::{LevelViolation, Violation};
 use crate::workload::access::AccessWorkload;
+use crate::workload::backup::BackupWorkload;
 use crate::workload::compaction::CompactionWorkload;
 use crate::workload::events::EventWorkload;
 use crate::workload::transactions::TransactionWorkload;
@@ -88,6 +89,9 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
     if plan.has_compaction {
         violations.extend(simulation.compaction.check(&simulation.world, &mut faults));
     }
+    if plan.has_backup {
+        violations.extend(simulation.backup.check(&simulation.world, &mut faults));
+    }
     if plan.guests > 0 {
         faults.count("calls of users", simulation.guests.served.get());
         faults.count("calls of revoked users", simulation.guests.kept_out.get());
@@ -135,6 +139,7 @@ struct Simulation {
     event_workload: Option<EventWorkload>,
     transactions: Rc<TransactionWorkload>,
     compaction: Rc<CompactionWorkload>,
+    backup: Rc<BackupWorkload>,
     guests: AccessWorkload,
     /// When the faults were healed.
     healed: Option<Duration>,
@@ -158,6 +163,7 @@ impl Simulation {
             healed: None,
             transactions: Rc::default(),
             compaction: Rc::default(),
+            backup: Rc::new(BackupWorkload::new(plan)),
         };
         simulation.with_clients(plan)
     }
@@ -194,6 +200,7 @@ impl Simulation {
             event_workload: self.event_workload.clone(),
             transactions: self.transactions.clone(),
             compaction: self.compaction.clone(),
+            backup: self.backup.clone(),
             violation_sink: self.violation_sink.clone(),
         };
         self.world.add_client("operator", operator.run(plan.clone()));
@@ -260,6 +267,9 @@ impl Simulation {
         }
         if plan.has_compaction {
             all.extend(self.compaction.tasks(|name| workers.new_worker(self, plan, name)));
+        }
+        if plan.has_backup {
+            all.extend(self.backup.tasks(|name| workers.new_worker(self, plan, name)));
         }
         if plan.sets_targets {
             all.push(targets::set_targets(workers.new_worker(self, plan, "targets")).boxed_local());

@@ -43,6 +43,8 @@ pub enum Exposure {
     Transactions(&'static str),
     /// Updates and erasures in a compacted topic.
     Compaction(&'static str),
+    /// Tiered topics, and restores.
+    Backup(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
     Cuts,
     /// The loss of a node under many partitions (`quipu-sim load failover`).
@@ -82,6 +84,8 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("replicas_agree", &["replicas-differ", "batches-differ"]),
     ("checkpoints_rebuild_replicas", &["checkpoint-differs"]),
     ("removals_have_reasons", &["survivor-changed", "removed-wrongly", "returned", "not-erased"]),
+    ("restores_match_history", &["restore-differs", "restore-torn", "restore-unerased"]),
+    ("backups_are_whole", &["backup-damaged"]),
     ("metadata_agrees", &["metadata-differ"]),
     ("levels_are_kept", &["finalized-too-early", "refused-wrongly", "used-too-early"]),
     (
@@ -127,7 +131,7 @@ macro_rules! planted_bugs {
 }
 
 use Exposure::{
-    Access, Aggregates, Compaction, Cuts, Events, Groups, Kafka, Load, Seeds, Transactions,
+    Access, Aggregates, Backup, Compaction, Cuts, Events, Groups, Kafka, Load, Seeds, Transactions,
 };
 
 planted_bugs! {
@@ -235,6 +239,12 @@ planted_bugs! {
     AbortedSupersedes: "removal", ["removals_have_reasons"], Compaction("none"), true;
     VersionRecounted: "removal", ["removals_have_reasons"], Compaction("none"), true;
     SpareNotSwept: "removal", ["removals_have_reasons"], Compaction("none"), true;
+    StoreBeforeUpload: "backup", ["backups_are_whole", "serves_after_healing"],
+        Backup("none"), true;
+    OrphanDeletedEarly: "backup", ["backups_are_whole", "serves_after_healing"],
+        Backup("none"), true;
+    RestoreForgetsErasure: "backup", ["restores_match_history"], Backup("none"), true;
+    RestoreTearsTransaction: "backup", ["restores_match_history"], Backup("none"), true;
 }
 
 #[cfg(test)]
@@ -262,7 +272,7 @@ mod tests {
         for planted in PLANTED_BUGS {
             if let Seeds(faults) | Groups(faults) | Kafka(faults) | Events(faults)
             | Aggregates(faults) | Access(faults) | Transactions(faults)
-            | Compaction(faults) = planted.exposure
+            | Compaction(faults) | Backup(faults) = planted.exposure
             {
                 assert!(FaultChoice::parse(faults).is_ok(), "{:?}: {faults}", planted.bug);
             }

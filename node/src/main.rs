@@ -5,6 +5,7 @@
 //! node itself is in the library.
 
 mod allocator;
+mod recover;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -70,6 +71,12 @@ fn main() -> ExitCode {
     }
     if loaded.print_config {
         return print(loaded.to_toml().as_bytes());
+    }
+    if let Some(yes) = loaded.recover {
+        let recovered = recover::run(&loaded.config, yes);
+        let failure =
+            recovered.inspect_err(|error| drop(writeln!(io::stderr(), "quipud: {error:#}")));
+        exit_without_destructors(if failure.is_ok() { 0 } else { EXIT_FAILURE });
     }
     if let Err(error) = telemetry::install(&loaded.config.log) {
         return usage_error(&error);

@@ -4,6 +4,7 @@
 //! only if it is idempotent. A call pinned to one node is attempted once, because the caller wants
 //! to know about that node even if it is down.
 
+mod backup;
 mod description;
 mod integrity;
 mod moves;

@@ -5,6 +5,7 @@
 
 mod access;
 mod append;
+mod backup;
 mod bench;
 mod cluster;
 mod consume;
@@ -30,6 +31,7 @@ pub(crate) use access::{
     UserCommand,
 };
 pub(crate) use append::{AppendArgs, CompressionArg, InputArg};
+pub(crate) use backup::{BackupCommand, RestoreArgs};
 pub(crate) use bench::{
     AggregatesBenchArgs, AppendBenchArgs, BatchArgs, BenchCommand, ConditionalBenchArgs,
     DiskBenchArgs, EventsBenchArgs, FailoverBenchArgs, FaultArg, GroupsBenchArgs, IdleBenchArgs,
@@ -167,6 +169,11 @@ pub(crate) enum Command {
     Rebalance(RebalanceCommand),
     /// Show what the latency targets reach, and what is held back for them
     Latency,
+    /// Keep a continuous backup in an object store, and check it
+    #[command(subcommand)]
+    Backup(BackupCommand),
+    /// Bring back a topic or a whole cluster as it was at a moment; run it again to resume
+    Restore(RestoreArgs),
     /// Erase all events of a key, from every read and from the files of every node
     Erase(EraseArgs),
     /// List the erasures, and what each still waits for

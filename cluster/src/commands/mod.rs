@@ -3,6 +3,7 @@
 
 mod access;
 mod append;
+mod backup;
 mod bench;
 mod cluster;
 mod completions;
@@ -70,6 +71,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Node(command) => Box::pin(node::run(&global, command)).await,
         Command::Rebalance(command) => Box::pin(rebalance::run(&global, command)).await,
         Command::Latency => Box::pin(latency::run(&global)).await,
+        Command::Backup(command) => Box::pin(backup::run(&global, command)).await,
+        Command::Restore(args) => Box::pin(backup::restore(&global, args)).await,
         Command::Erase(args) => Box::pin(erase::erase(&global, args)).await,
         Command::Erasures => Box::pin(erase::list(&global)).await,
         Command::Verify { topic } => Box::pin(verify::run(&global, topic)).await,

@@ -66,6 +66,7 @@ pub mod read_records_survive;
 pub mod reads_return_what_was_sent;
 pub mod removals_have_reasons;
 pub mod replicas_agree;
+pub mod restores_match_history;
 pub mod retries_are_written_once;
 #[cfg(test)]
 pub(crate) mod scenario;

@@ -20,6 +20,8 @@ pub enum Workload {
     Transactions,
     /// They update, delete and erase the keys of a compacted topic, and check proofs.
     Compaction,
+    /// They tier topics into an object store that has faults, and restore one at random moments.
+    Backup,
 }
 
 impl Workload {
@@ -34,6 +36,29 @@ impl Workload {
             Workload::Access => " --workload access",
             Workload::Transactions => " --workload transactions",
             Workload::Compaction => " --workload compaction",
+            Workload::Backup => " --workload backup",
+        }
+    }
+}
+
+impl super::Plan {
+    /// Some seeds also compact or have Kafka's transactions, in the tier. Some have exact clocks, so
+    /// that a restore must be exact too.
+    pub(super) fn with_backup(mut self, rng: &mut fastrand::Rng) -> Self {
+        if rng.u8(..3) == 0 {
+            self.nodes.iter_mut().chain(&mut self.spares).for_each(|node| node.clock_offset_ms = 0);
+        }
+        self.producers.truncate(1);
+        let (has_compaction, has_transactions) = (rng.u8(..4) == 0, rng.u8(..10) == 0);
+        let (readers, consumers, committers) = (1, 0, 1);
+        Self {
+            has_backup: true,
+            has_compaction,
+            has_transactions,
+            readers,
+            consumers,
+            committers,
+            ..self
         }
     }
 }

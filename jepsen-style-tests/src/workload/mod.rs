@@ -5,6 +5,7 @@
 
 pub mod access;
 pub mod aggregates;
+pub mod backup;
 pub mod compaction;
 pub mod consume;
 mod controls;

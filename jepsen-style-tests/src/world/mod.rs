@@ -12,6 +12,7 @@ mod hosts;
 mod links;
 pub mod load;
 mod net;
+mod objects;
 mod panics;
 mod process_clock;
 mod versions;
@@ -44,6 +45,7 @@ pub use hosts::NodeHost;
 use links::Links;
 pub use links::{Barrier, BarrierId, Loss, Names};
 pub(crate) use net::hex;
+pub use objects::SimulatedStore;
 
 /// The most TCP segments in flight on a connection.
 const TCP_SEGMENTS: usize = 65_536;

@@ -9,17 +9,20 @@ use std::fmt::Write as _;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use node::env::{Listener, Network, Socket};
+use node_objects::{ObjectStore, StoreResult};
 use quipu_client::Connector;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 use turmoil::net::{TcpListener, TcpStream};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::SimulatedStore;
 use crate::trace::Trace;
 
 /// Longest wait for a connection; callers have shorter ones of their own.
@@ -65,6 +68,10 @@ impl Network for SimulatedNetwork {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Socket>> {
         let trace = self.trace.clone();
         Box::pin(async move { Ok(Socket::new(connect(address, &trace).await?)) })
+    }
+
+    fn object_store(&self, _: &str) -> StoreResult<Arc<dyn ObjectStore>> {
+        Ok(Arc::new(SimulatedStore::of_this_world()))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{InvalidNameError, NodeVersion};
 
 /// The levels that this build reads and writes.
-pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(8) };
+pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(9) };
 
 /// Every level this build knows, from the first.
 pub const LEVELS: &[LevelNotes] = &[
@@ -57,6 +57,11 @@ pub const LEVELS: &[LevelNotes] = &[
         level: FeatureLevel(8),
         release: "0.4",
         adds: "compaction, erasure, scrubbing and proofs",
+    },
+    LevelNotes {
+        level: FeatureLevel(9),
+        release: "0.4",
+        adds: "tiered storage, backups and restores, recovery from one node",
     },
 ];
 
@@ -137,6 +142,8 @@ impl FeatureLevel {
     pub const TRANSACTIONS: FeatureLevel = FeatureLevel(7);
     /// Partitions keep old records in blocks, for compaction, erasure and proofs; nodes scrub.
     pub const BLOCKS: FeatureLevel = FeatureLevel(8);
+    /// The cluster may have an object store, for remote segments and backups.
+    pub const OBJECT_STORE: FeatureLevel = FeatureLevel(9);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

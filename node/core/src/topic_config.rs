@@ -14,6 +14,7 @@ mod edits;
 mod event_formats;
 mod events;
 mod latency;
+mod remote;
 mod setting;
 mod stored;
 
@@ -193,8 +194,9 @@ impl TopicConfig {
         let own = Setting::ALL.into_iter().map(|setting| (setting.name(), self.text(setting)));
         let is_other =
             |(name, _): &(&str, &str)| Setting::ALL.iter().all(|setting| setting.name() != *name);
-        let others =
-            self.overrides.iter().filter(is_other).filter(|it| it.0 != compaction::COMPACTS);
+        let is_shown =
+            |it: &(&str, &str)| ![compaction::COMPACTS, remote::RESTORED].contains(&it.0);
+        let others = self.overrides.iter().filter(is_other).filter(is_shown);
         let mut pairs: Vec<(&str, String)> = own.collect();
         pairs.extend(others.map(|(name, value)| (name, value.to_owned())));
         pairs.extend(self.implied_ids_scope());

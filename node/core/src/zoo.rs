@@ -185,6 +185,14 @@ bugs! {
         "a read by key numbers the records that compaction has left from 1";
     SpareNotSwept: "spare-not-swept",
         "a sweep keeps freed segment files for reuse, with all their bytes";
+    StoreBeforeUpload: "store-before-upload",
+        "a remote segment takes the place of its records although its upload has failed";
+    OrphanDeletedEarly: "orphan-deleted-early",
+        "a remote segment is deleted while a command can still add it";
+    RestoreForgetsErasure: "restore-forgets-erasure",
+        "a restore ignores the erasures after its moment";
+    RestoreTearsTransaction: "restore-tears-transaction",
+        "a restore cuts each log by its own clock, and leaves it there";
 }
 
 /// Whether this process has the bug.

@@ -91,7 +91,7 @@ impl Entry {
     fn new(definition: &Definition, value: String, source: i8) -> Entry {
         let kind = match definition.values {
             Values::Boolean => BOOLEAN,
-            Values::Word(_) | Values::Url | Values::Address => STRING,
+            Values::Word(_) | Values::Url | Values::Address | Values::Store => STRING,
             Values::Int(..) => INT,
             Values::Long(_) => LONG,
             Values::Ratio => DOUBLE,

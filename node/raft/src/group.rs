@@ -439,6 +439,11 @@ impl RaftGroup {
         drop(self.raft.trigger().snapshot().await);
     }
 
+    /// The snapshot that a new replica would get.
+    pub async fn current_snapshot(&self) -> Result<Option<Bytes>, RaftGroupError> {
+        Ok(self.raft.get_snapshot().await.map_err(stopped)?.map(|snapshot| snapshot.snapshot))
+    }
+
     /// Purges the log up to the snapshot. openraft omits that for one that it finds at startup, and
     /// for a purge that a leader has put off before it was deposed.
     pub async fn purge(&self) {

@@ -11,6 +11,7 @@
 //! - `replication`, with `commit_notices` (delays empty requests), `in_flight` (send times),
 //!   `purge_guard` (ends streams that need a snapshot), `transfer` (snapshots in pages).
 //! - [`peer`]: the gRPC connections that all groups share.
+//! - [`offline`]: writes a log that is not open, for restores and recoveries.
 //! - For tests and the simulator: [`harness`], [`probe`], and `planted` (planted bugs).
 
 #[cfg(test)]
@@ -28,6 +29,7 @@ mod log_store;
 mod machine;
 mod membership;
 mod network;
+pub mod offline;
 mod open;
 pub mod peer;
 #[cfg(quipu_zoo)]

@@ -21,6 +21,7 @@ mod repair;
 mod tests;
 mod writes;
 
+pub(crate) use end::last_index;
 pub(crate) use handle::LogStore;
 pub(super) use repair::{committed_end, purged_end, stored_entry};
 
@@ -141,7 +142,7 @@ impl GroupLog {
         let (vote, purged) = log.run_blocking(Self::read_rows).await?;
         #[cfg(quipu_zoo)]
         log.cut_at_first_damage().await?;
-        let last = log.run_blocking(|log| end::last_index(&*log.engine, log.group)).await;
+        let last = log.run_blocking(|log| last_index(&*log.engine, log.group)).await;
         let last = match last.map_err(io::Error::other)? {
             Some(index) => Some(log.read_one(index).await?.log_id),
             None => purged,
@@ -423,7 +424,7 @@ impl GroupLog {
         if !zoo::is(Bug::RecoveryCutsShort) || !self.keeps_committed {
             return Ok(());
         }
-        let last = end::last_index(&*self.engine, self.group).map_err(io::Error::other)?;
+        let last = last_index(&*self.engine, self.group).map_err(io::Error::other)?;
         let Some(last) = last else { return Ok(()) };
         let start = self.lock().purged.map_or(0, |purged| purged.index() + 1);
         let damaged = |index: &u64| !matches!(self.read_whole(*index), Ok(Some(_)));

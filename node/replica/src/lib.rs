@@ -9,10 +9,12 @@
 //! - [`tables`]: the state machines of the metadata and the coordinators.
 //! - [`liveness`]: node heartbeats, quiescing of idle groups, and failover.
 //! - [`linearize`]: the read index protocol. [`levels`]: feature levels.
+//! - `archive`: the object store. [`recovery`]: a cluster from one stopped node.
 //! - [`harness`], [`probe`]: entry points for the simulator only.
 //!
 //! The deterministic state machines are in `node_core`, and Raft itself is in `node_raft`.
 
+mod archive;
 pub mod bootstrap;
 pub mod cluster_node;
 pub mod findings;
@@ -22,4 +24,5 @@ pub mod linearize;
 pub mod liveness;
 pub mod partition;
 pub mod probe;
+pub mod recovery;
 pub mod tables;

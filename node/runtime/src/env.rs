@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use node_objects::{ObjectStore, StoreResult};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
@@ -74,6 +75,10 @@ pub trait Network: Send + Sync {
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Listener>>;
     /// Connects to "host:port".
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Socket>>;
+    /// Opens an object store, which makes its own connections. Blocks on the disk.
+    fn object_store(&self, url: &str) -> StoreResult<Arc<dyn ObjectStore>> {
+        node_objects::open(url)
+    }
 }
 
 /// A bound port and the connections that arrive at it.

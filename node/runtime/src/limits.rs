@@ -8,6 +8,7 @@
 
 mod access;
 mod admin;
+mod backup;
 mod cleaning;
 mod events;
 mod gateway;
@@ -23,6 +24,7 @@ use std::time::Duration;
 
 pub use self::access::*;
 pub use self::admin::*;
+pub use self::backup::*;
 pub use self::cleaning::*;
 pub use self::events::*;
 pub use self::gateway::*;

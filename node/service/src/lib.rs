@@ -29,6 +29,7 @@
 pub mod acceptor;
 pub mod access;
 pub mod append;
+pub mod backup;
 pub mod cluster;
 pub mod error;
 pub mod groups;

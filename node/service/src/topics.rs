@@ -249,6 +249,10 @@ pub async fn delete(
 }
 
 async fn delete_in(cluster_node: Arc<ClusterNode>, name: TopicName) -> Result<TopicId, ApiError> {
+    // So that a restore has the topic's last records.
+    if cluster_node.metadata().topics().contains_key(&name) {
+        cluster_node.try_to_back_up().await;
+    }
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let metadata = route::fresh_metadata(&cluster_node, deadline).await?;
     let Some(topic) = metadata.topics().get(&name) else {

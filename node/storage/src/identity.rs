@@ -160,7 +160,8 @@ impl NodeIdentity {
         Ok(identity)
     }
 
-    fn put(&self, batch: &mut WriteBatch) {
+    /// Adds a write of this identity to `batch`.
+    pub fn put(&self, batch: &mut WriteBatch) {
         let key = keys::node_identity();
         let mut writer = Writer::with_capacity(41);
         self.node.write(&mut writer);

@@ -33,7 +33,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("leave", "", "read group:g"),
     ("describe_group", "", "describe group:g"),
     ("delete_group", "", "delete group:g"),
-    ("health list_nodes traffic latency integrity describe_access", "", "describe cluster"),
+    ("health list_nodes traffic latency backup integrity describe_access", "", "describe cluster"),
 ];
 
 #[tokio::test]

@@ -55,7 +55,8 @@ impl Access {
     }
 
     /// Returns the command that rebuilds these tables from empty ones. Snapshots store this form.
-    pub(crate) fn as_changes(&self) -> AccessChanges {
+    #[must_use]
+    pub fn as_changes(&self) -> AccessChanges {
         let mut changes = Vec::new();
         for (user, passwords) in self.users.clone() {
             changes.push(AccessChange::AddUser(user.clone()));

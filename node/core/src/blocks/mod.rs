@@ -7,15 +7,20 @@
 //! - `index`: what is known of a block without reading its records.
 //! - `tree`: its part of the partition's Merkle tree.
 //! - `builder`: makes a block of the records that stay.
+//! - `remote`: blocks in the object store; `page`: blocks in a snapshot.
 
 mod builder;
 mod index;
+mod page;
+mod remote;
 mod tree;
 
 use bytes::Bytes;
 
 pub use self::builder::BlockBuilder;
 pub use self::index::{BlockIndex, RecordFacts, Stamp};
+pub use self::page::BlockCursor;
+pub use self::remote::{Placed, RemoteSegment, SegmentIndex, SegmentName};
 pub use self::tree::{BlockTree, TreeItem};
 pub(crate) use self::tree::{read_frontier, write_frontier};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -55,7 +60,10 @@ impl Block {
 
     /// Reads what [`Block::write`] wrote.
     pub fn read(reader: &mut Reader) -> Result<Block, DecodeError> {
-        let index = BlockIndex::decode(reader.bytes(ENTRY_BYTES_MAX)?)?;
+        Block::read_data(BlockIndex::decode(reader.bytes(ENTRY_BYTES_MAX)?)?, reader)
+    }
+
+    fn read_data(index: BlockIndex, reader: &mut Reader) -> Result<Block, DecodeError> {
         let block = Block::new(index, reader.bytes(ENTRY_BYTES_MAX)?);
         block.ok_or_else(|| reader.invalid("a block does not match its index"))
     }

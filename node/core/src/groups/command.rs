@@ -340,7 +340,8 @@ impl GroupCommand {
     }
 
     /// The leader's clock when it proposed the command; zero for commands that carry no time.
-    pub(super) fn time(&self) -> EntryTime {
+    #[must_use]
+    pub fn time(&self) -> EntryTime {
         match self {
             GroupCommand::Commit(commit) => commit.time,
             GroupCommand::Delete { .. }

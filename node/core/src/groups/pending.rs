@@ -96,7 +96,7 @@ impl GroupTable {
     }
 
     /// Can't fail, so the table may exceed its limit by [`PENDING_OFFSET_BYTES_MAX`].
-    pub(super) fn apply_marker(&mut self, transaction: &Transaction, decision: Decision) {
+    pub fn apply_marker(&mut self, transaction: &Transaction, decision: Decision) {
         let producer = transaction.session.producer;
         if self.pending.ended.get(&producer) < Some(&transaction.rank()) {
             self.pending.ended.put(producer, transaction.rank(), PRODUCERS_MAX, |_| false);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::{
     AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic, Erase, ErasureReport,
-    MoreAddresses, NodeState, PlaceGroup, SigningKey,
+    MoreAddresses, NodeState, PlaceGroup, Recover, SigningKey,
 };
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -50,6 +50,8 @@ const KIND_SET_MORE_ADDRESSES: u8 = 40;
 const KIND_ERASE: u8 = 41;
 const KIND_REPORT_ERASURES: u8 = 42;
 const KIND_INIT_SIGNING_KEY: u8 = 43;
+const KIND_SKIP_PRODUCER_IDS: u8 = 44;
+const KIND_RECOVER: u8 = 45;
 
 /// A command of the metadata group. Every command is idempotent, so it may be retried after an
 /// unknown outcome. The exception is harmless: a retry allocates another block of producer ids.
@@ -132,6 +134,10 @@ pub enum MetadataCommand {
     ReportErasures(ErasureReport),
     /// Sets the key that signs tree heads, unless there is one.
     InitSigningKey(SigningKey),
+    /// Leaves out the producer ids of another cluster, whose producers may still run.
+    SkipProducerIds { known_end: u64 },
+    /// Makes one node the only member. It writes this into its own log while it is stopped.
+    Recover(Recover),
     /// Raises the finalized feature level. Proposed only when every member supports it.
     FinalizeLevel { level: FeatureLevel },
 }
@@ -194,6 +200,9 @@ impl MetadataCommand {
             MetadataCommand::Erase(_)
             | MetadataCommand::ReportErasures(_)
             | MetadataCommand::InitSigningKey(_) => FeatureLevel::BLOCKS,
+            MetadataCommand::SkipProducerIds { .. } | MetadataCommand::Recover(_) => {
+                FeatureLevel::OBJECT_STORE
+            }
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
             MetadataCommand::ChangeAccess(changes) => changes.known_since(),
             MetadataCommand::ConfigureTopic(configure)
@@ -256,6 +265,8 @@ impl MetadataCommand {
             MetadataCommand::Erase(_) => KIND_ERASE,
             MetadataCommand::ReportErasures(_) => KIND_REPORT_ERASURES,
             MetadataCommand::InitSigningKey(_) => KIND_INIT_SIGNING_KEY,
+            MetadataCommand::SkipProducerIds { .. } => KIND_SKIP_PRODUCER_IDS,
+            MetadataCommand::Recover(_) => KIND_RECOVER,
         }
     }
 
@@ -319,6 +330,8 @@ impl MetadataCommand {
             MetadataCommand::Erase(request) => request.write(writer),
             MetadataCommand::ReportErasures(report) => report.write(writer),
             MetadataCommand::InitSigningKey(key) => writer.raw(&key.0),
+            MetadataCommand::SkipProducerIds { known_end } => writer.u64(*known_end),
+            MetadataCommand::Recover(recover) => recover.write(writer),
         }
     }
 
@@ -403,6 +416,8 @@ impl MetadataCommand {
             KIND_ERASE => MetadataCommand::Erase(Erase::read(reader)?),
             KIND_REPORT_ERASURES => MetadataCommand::ReportErasures(ErasureReport::read(reader)?),
             KIND_INIT_SIGNING_KEY => MetadataCommand::InitSigningKey(SigningKey(reader.array()?)),
+            KIND_SKIP_PRODUCER_IDS => MetadataCommand::SkipProducerIds { known_end: reader.u64()? },
+            KIND_RECOVER => MetadataCommand::Recover(Recover::read(reader)?),
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

@@ -19,7 +19,9 @@ impl MetadataState {
             };
         }
         let needed = command.known_since();
-        if needed <= self.level { Ok(()) } else { Err(MetadataOutcome::LevelTooLow { needed }) }
+        // A survivor is the only member, and raises the level as it recovers.
+        let is_known = needed <= self.level || matches!(command, MetadataCommand::Recover(_));
+        if is_known { Ok(()) } else { Err(MetadataOutcome::LevelTooLow { needed }) }
     }
 
     /// The members that don't support `level`, by the version they registered at their last start.

@@ -13,6 +13,7 @@
 //! - `levels`: the finalized feature level; `rebalance`: plans an even distribution;
 //! - `listeners`: additional addresses; `placement`: places new groups;
 //! - `erasures`: their progress; `signing_key`: the key of proofs;
+//! - `recovery`: the commands after the loss of a majority, or of a cluster;
 //! - `snapshot`: the encoding of the state.
 
 mod command;
@@ -25,6 +26,7 @@ mod nodes;
 mod outcome;
 pub mod placement;
 mod rebalance;
+mod recovery;
 mod settings;
 mod signing_key;
 mod snapshot;
@@ -43,6 +45,7 @@ pub use self::membership::{NodeState, PlaceGroup, PlacementError};
 pub use self::moves::Move;
 pub use self::outcome::{InvalidBootstrapError, MetadataOutcome};
 pub use self::rebalance::{Change, rebalance};
+pub use self::recovery::Recover;
 pub use self::signing_key::SigningKey;
 pub use self::topic_commands::{AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic};
 use crate::access::{Access, AccessChanges};
@@ -229,6 +232,8 @@ impl MetadataState {
             MetadataCommand::Erase(request) => self.erase(request),
             MetadataCommand::ReportErasures(report) => self.report_erasures(at.index, report),
             MetadataCommand::InitSigningKey(key) => self.init_signing_key(*key),
+            MetadataCommand::SkipProducerIds { known_end } => self.skip_producer_ids(*known_end),
+            MetadataCommand::Recover(recover) => self.recover(recover),
             MetadataCommand::FinalizeLevel { level } => self.finalize_level(*level),
         }
     }

@@ -172,6 +172,18 @@ impl LogCommand {
         }
     }
 
+    /// The [time](Self::time) of an encoded command; `None` if it is too short.
+    #[must_use]
+    pub fn time_of(payload: &[u8]) -> Option<EntryTime> {
+        Some(EntryTime(u64::from_be_bytes(*payload.get(2..)?.first_chunk()?)))
+    }
+
+    /// Whether an encoded command has a batch or a marker of a transaction.
+    #[must_use]
+    pub fn has_transactions(payload: &[u8]) -> bool {
+        payload.first() == Some(&VERSION_TRANSACTION)
+    }
+
     /// Whether the partition must [move its tables](super::PartitionState::move_to_disk) before it
     /// applies this payload.
     #[must_use]

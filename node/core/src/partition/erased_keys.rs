@@ -18,6 +18,9 @@ pub struct ErasedKeys {
     topic: Option<TopicId>,
     /// For each key: its last erasure's id, and the log's end at that time.
     keys: BTreeMap<KeyDigest, (u64, u64)>,
+    /// Of a restored partition: the keys and ends of the topics that it comes from. They have no
+    /// ids in this cluster, and stay until a full pass.
+    inherited: BTreeMap<TopicId, BTreeMap<KeyDigest, u64>>,
 }
 
 impl KeyDigest {
@@ -34,12 +37,34 @@ impl ErasedKeys {
     pub fn end_of(&self, key: Option<&[u8]>) -> u64 {
         let known = self.topic.filter(|_| !self.keys.is_empty()).zip(key);
         let found = known.and_then(|(topic, key)| self.keys.get(&KeyDigest::of(topic, key)));
-        found.map_or(0, |(_, end)| *end)
+        let inherited = self
+            .inherited
+            .iter()
+            .filter_map(|(topic, ends)| ends.get(&KeyDigest::of(*topic, key?)));
+        inherited.chain(found.map(|(_, end)| end)).max().map_or(0, |end| *end)
     }
 
     /// [`end_of`](Self::end_of) for each key.
-    pub fn ends(&self) -> impl ExactSizeIterator<Item = u64> {
-        self.keys.values().map(|(_, end)| *end)
+    pub fn ends(&self) -> impl Iterator<Item = u64> {
+        let inherited = self.inherited.values().flat_map(BTreeMap::values);
+        self.keys.values().map(|(_, end)| end).chain(inherited).copied()
+    }
+
+    #[must_use]
+    pub fn has_inherited(&self) -> bool {
+        !self.inherited.is_empty()
+    }
+
+    /// Keeps hiding the keys, for a topic with another id in which erasures count from 1.
+    pub(super) fn inherit(&mut self) {
+        let (topic, keys) = (self.topic.take(), std::mem::take(&mut self.keys));
+        let ends = keys.into_iter().map(|(key, (_, end))| (key, end)).collect::<BTreeMap<_, _>>();
+        self.inherited.extend(topic.filter(|_| !ends.is_empty()).map(|topic| (topic, ends)));
+        self.id_last = 0;
+    }
+
+    pub(super) fn forget_inherited(&mut self) {
+        self.inherited.clear();
     }
 
     pub(super) fn add(&mut self, topic: TopicId, keys: &[(u64, KeyDigest)], end: u64) {
@@ -72,6 +97,26 @@ impl ErasedKeys {
         let keys = reader.list(usize::MAX, 32, |reader| {
             Ok((KeyDigest(reader.array()?), (reader.u64()?, reader.u64()?)))
         })?;
-        Ok(ErasedKeys { id_last, topic, keys: keys.into_iter().collect() })
+        let keys = keys.into_iter().collect();
+        Ok(ErasedKeys { id_last, topic, keys, inherited: BTreeMap::new() })
+    }
+
+    pub(super) fn write_inherited(&self, writer: &mut Writer) {
+        writer.count(self.inherited.values().map(BTreeMap::len).sum());
+        for (topic, ends) in &self.inherited {
+            for (key, end) in ends {
+                topic.write(writer);
+                writer.raw(&key.0);
+                writer.u64(*end);
+            }
+        }
+    }
+
+    pub(super) fn read_inherited(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
+        for _ in 0..reader.count(usize::MAX, 40)? {
+            let ends = self.inherited.entry(TopicId::read(reader)?).or_default();
+            ends.insert(KeyDigest(reader.array()?), reader.u64()?);
+        }
+        Ok(())
     }
 }

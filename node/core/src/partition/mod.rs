@@ -65,7 +65,7 @@ pub use self::persist::{
     checkpoint_without_keys,
 };
 use self::producers::Producers;
-pub use self::sealed::{PassResult, Sealed};
+pub use self::sealed::{PassResult, Remote, Sealed};
 use self::transactions::Transactions;
 pub use self::transactions::{Aborted, TransactionStep};
 use crate::ids::ProducerId;
@@ -278,6 +278,11 @@ impl PartitionState {
         self.membership = Some(Membership { position: Some(at), bytes });
     }
 
+    /// Gives a checkpoint of another group the members of the one that begins with it.
+    pub fn replace_members(&mut self, bytes: Bytes) {
+        self.membership = Some(Membership { position: self.applied, bytes });
+    }
+
     /// Offset of the next record: the end (exclusive) of what this replica may serve.
     #[must_use]
     pub fn next_offset(&self) -> u64 {
@@ -317,14 +322,20 @@ impl PartitionState {
         self.bytes_total
     }
 
-    /// Payload bytes of the appends that are still in the log, plus the size of the blocks.
+    /// Payload bytes of the appends that are still in the log, plus the size of the blocks. Entries
+    /// that remote segments have too count once.
     #[must_use]
     pub fn bytes_kept(&self) -> u64 {
-        let start = self
-            .checkpoint_list
-            .checkpoints
-            .first()
-            .filter(|checkpoint| checkpoint.next_offset == self.log_start);
+        let remote = self.sealed.as_ref().filter(|sealed| sealed.remote.is_some());
+        let start = match remote {
+            Some(sealed) => {
+                let all = self.checkpoints();
+                all[..all.partition_point(|it| it.next_offset <= sealed.offsets.end)]
+                    .last()
+                    .copied()
+            }
+            None => self.start_checkpoint(),
+        };
         let sealed_bytes = self.sealed.as_ref().map_or(0, |sealed| sealed.bytes);
         sealed_bytes + self.bytes_total - start.map_or(0, |checkpoint| checkpoint.bytes_total)
     }

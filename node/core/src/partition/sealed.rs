@@ -12,13 +12,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_proof::Frontier;
 
+use super::producers::Producers;
 use super::{Applied, CHECKPOINT_BYTES_MAX, Clean, CleanStep, ErasedKeys, PartitionState};
-use crate::blocks::{read_frontier, write_frontier};
+use crate::blocks::{BlockIndex, RemoteSegment, read_frontier, write_frontier};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::ids::ClusterId;
 use crate::position::RaftPosition;
 use crate::zoo::{self, Bug};
 
 const VERSION: u8 = 1;
+/// Adds [`Remote`] and inherited erasures. Used only if there is one of them.
+const VERSION_REMOTE: u8 = 2;
 /// Follows the versions of checkpoints.
 const SNAPSHOT_VERSION: u8 = 5;
 
@@ -42,6 +46,19 @@ pub struct Sealed {
     pub frontier: Option<Frontier>,
     pub last_pass: PassResult,
     pub erased: Arc<ErasedKeys>,
+    /// Set from the first remote segment on, after which no local block is made.
+    pub remote: Option<Remote>,
+}
+
+/// The state of a partition that has remote segments.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Remote {
+    /// From this offset on, the entries that the log still has are as good as the blocks.
+    pub log_from: u64,
+    /// The cluster that has uploaded the newest segment.
+    pub cluster: ClusterId,
+    /// Below this offset, all blocks are in segments of that cluster.
+    pub own_end: u64,
 }
 
 /// What the cleaner has achieved, and what a later leader needs to plan the next pass.
@@ -91,6 +108,10 @@ impl PartitionState {
         if clean.step == CleanStep::Checkpoint {
             (applied.checkpoint, applied.checkpoints_removed) = self.make_checkpoint(at);
         }
+        if clean.step == CleanStep::Restore {
+            applied.producers_removed = Vec::from_iter(self.producer_ids());
+            self.producers = Producers::default();
+        }
         let Some(sealed) = self.sealed_at(at) else { return (applied, false) };
         let is_current = clean.generation == sealed.generation;
         match &clean.step {
@@ -98,21 +119,25 @@ impl PartitionState {
             CleanStep::Erase { topic, keys } => {
                 Arc::make_mut(&mut sealed.erased).add(*topic, keys, next_offset);
             }
+            CleanStep::Restore => {
+                Arc::make_mut(&mut sealed.erased).inherit();
+                sealed.last_pass.erased_id_last = 0;
+            }
             CleanStep::Replace { block, replaced_bytes, frontier } => {
-                let Range { start, end } = block.index.offsets;
-                let adjoins = (sealed.offsets.start..=sealed.offsets.end).contains(&start);
-                if !is_current || !adjoins || end > next_offset {
+                let BlockIndex { offsets, has_pointers, .. } = &block.index;
+                if !is_current || !sealed.adjoins(offsets, next_offset) || sealed.remote.is_some() {
                     return (applied, false);
                 }
-                sealed.generation = at.index;
-                sealed.offsets.end = sealed.offsets.end.max(end);
                 sealed.bytes = sealed.bytes.saturating_sub(*replaced_bytes) + block.index.bytes();
-                sealed.lacks_pointers |= !block.index.has_pointers;
-                if frontier.as_ref().map(Frontier::size)
-                    > sealed.frontier.as_ref().map(Frontier::size)
-                {
-                    sealed.frontier.clone_from(frontier);
+                sealed.cover(offsets.end, *has_pointers, frontier.as_ref());
+            }
+            CleanStep::Store { segment, replaced_bytes, frontier, is_copy } => {
+                if !is_current || !sealed.adjoins(&segment.offsets, next_offset) {
+                    return (applied, false);
                 }
+                sealed.note_remote(segment, *is_copy);
+                sealed.bytes = sealed.bytes.saturating_sub(*replaced_bytes) + segment.data_bytes;
+                sealed.cover(segment.offsets.end, segment.has_pointers, frontier.as_ref());
             }
             CleanStep::Drop { end, dropped_bytes } => {
                 if !is_current || !(sealed.offsets.start..=next_offset).contains(end) {
@@ -130,7 +155,11 @@ impl PartitionState {
                 let purged = is_current.then(|| self.purge_sealed(*checkpoint_index, &mut applied));
                 let Some(sealed) = purged.flatten() else { return (applied, false) };
                 sealed.last_pass = *result;
-                Arc::make_mut(&mut sealed.erased).forget_through(result.erased_id_last);
+                let erased = Arc::make_mut(&mut sealed.erased);
+                erased.forget_through(result.erased_id_last);
+                if result.was_full {
+                    erased.forget_inherited();
+                }
             }
         }
         (applied, true)
@@ -169,10 +198,45 @@ impl PartitionState {
 }
 
 impl Sealed {
+    /// The first sealed offset that is not known to be in a remote segment of `cluster`.
+    #[must_use]
+    pub fn own_end(&self, cluster: ClusterId) -> u64 {
+        let own = self.remote.filter(|remote| remote.cluster == cluster);
+        own.map_or(0, |remote| remote.own_end).max(self.offsets.start)
+    }
+
+    fn adjoins(&self, offsets: &Range<u64>, next_offset: u64) -> bool {
+        (self.offsets.start..=self.offsets.end).contains(&offsets.start)
+            && offsets.end <= next_offset
+    }
+
+    /// Notes that the entry at `index` has put blocks in place up to `end`.
+    fn cover(&mut self, end: u64, has_pointers: bool, frontier: Option<&Frontier>) {
+        self.generation = self.index;
+        self.offsets.end = self.offsets.end.max(end);
+        self.lacks_pointers |= !has_pointers;
+        if frontier.map(Frontier::size) > self.frontier.as_ref().map(Frontier::size) {
+            self.frontier = frontier.cloned();
+        }
+    }
+
+    /// Call it BEFORE the offsets grow.
+    fn note_remote(&mut self, segment: &RemoteSegment, is_copy: bool) {
+        let (cluster, Range { start, end }) = (segment.name.cluster, segment.offsets.clone());
+        let (own_end, log_from) =
+            (self.own_end(cluster), self.remote.map_or(self.offsets.end, |it| it.log_from));
+        self.remote = Some(Remote {
+            log_from: if is_copy { log_from } else { log_from.max(end) },
+            cluster,
+            own_end: if start <= own_end { own_end.max(end) } else { own_end },
+        });
+    }
+
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
-        writer.u8(VERSION);
+        let is_remote = self.remote.is_some() || self.erased.has_inherited();
+        writer.u8(if is_remote { VERSION_REMOTE } else { VERSION });
         let Self { index, generation, log_start, bytes, purge_index, .. } = *self;
         let Range { start, end } = self.offsets;
         for number in [index, generation, log_start, start, end, bytes, purge_index] {
@@ -182,14 +246,22 @@ impl Sealed {
         writer.option(self.frontier.as_ref(), write_frontier);
         self.last_pass.write(&mut writer);
         self.erased.write(&mut writer);
+        if is_remote {
+            writer.option(self.remote, |writer, remote| {
+                writer.u64(remote.log_from);
+                remote.cluster.write(writer);
+                writer.u64(remote.own_end);
+            });
+            self.erased.write_inherited(&mut writer);
+        }
         writer.finish()
     }
 
     /// Reads what [`Sealed::encode`] wrote.
     pub fn decode(bytes: Bytes) -> Result<Sealed, DecodeError> {
         let mut reader = Reader::new("sealed state", bytes);
-        reader.version(VERSION)?;
-        let sealed = Sealed {
+        let version = reader.version_up_to(VERSION_REMOTE)?;
+        let mut sealed = Sealed {
             index: reader.u64()?,
             generation: reader.u64()?,
             log_start: reader.u64()?,
@@ -200,7 +272,15 @@ impl Sealed {
             frontier: reader.option(read_frontier)?,
             last_pass: PassResult::read(&mut reader)?,
             erased: Arc::new(ErasedKeys::read(&mut reader)?),
+            remote: None,
         };
+        if version == VERSION_REMOTE {
+            sealed.remote = reader.option(|reader| {
+                let (log_from, cluster) = (reader.u64()?, ClusterId::read(reader)?);
+                Ok(Remote { log_from, cluster, own_end: reader.u64()? })
+            })?;
+            Arc::make_mut(&mut sealed.erased).read_inherited(&mut reader)?;
+        }
         reader.finish().map(|()| sealed)
     }
 

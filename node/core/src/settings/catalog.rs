@@ -3,7 +3,7 @@
 //! docs/settings.md lists them, and says which defaults and bounds differ from Kafka's and why.
 
 use super::Definition;
-use super::Values::{self, Address, Boolean, Int, Long, Ratio, Replicas, Url, Word, Words};
+use super::Values::{self, Address, Boolean, Int, Long, Ratio, Replicas, Store, Url, Word, Words};
 use crate::limits::{SESSION_MS, TOPIC_PARTITIONS_MAX};
 use crate::topic_config::{MAX_BATCH_BYTES_MAX, Setting, TIMESTAMP_TYPES};
 
@@ -82,13 +82,18 @@ pub const TOPIC: &[Definition] = &[
         .effect("Compaction begins when this part of the bytes is new."),
     stored("leader.replication.throttled.replicas", "", Replicas),
     stored("follower.replication.throttled.replicas", "", Replicas),
-    stored("remote.storage.enable", "false", Boolean),
+    stored("remote.storage.enable", "false", Boolean)
+        .effect("Whether records may leave the nodes once the object store has them."),
     stored("remote.log.copy.disable", "false", Boolean),
     stored("remote.log.delete.on.disable", "false", Boolean),
     stored("remote.copy.lag.ms", "0", Long(-1)).default_from("log.remote.copy.lag.ms"),
     stored("remote.copy.lag.bytes", "-1", Long(-1)).default_from("log.remote.copy.lag.bytes"),
-    stored("local.retention.ms", "-2", Long(-2)).default_from("log.local.retention.ms"),
-    stored("local.retention.bytes", "-2", Long(-2)).default_from("log.local.retention.bytes"),
+    stored("local.retention.ms", "-2", Long(-2))
+        .default_from("log.local.retention.ms")
+        .effect("How long the nodes keep such records; -2: as long as the topic does."),
+    stored("local.retention.bytes", "-2", Long(-2))
+        .default_from("log.local.retention.bytes")
+        .effect("How many bytes of such a partition the nodes keep; -2: all that it has."),
     stored("errors.deadletterqueue.group.enable", "false", Boolean),
 ];
 
@@ -114,6 +119,12 @@ pub(super) const SCRUB_INTERVAL: Definition = stored("scrub.interval.ms", "60480
 pub(super) const SCRUB_RATE: Definition =
     stored("scrub.bytes.per.second", "20971520", Long(65_536))
         .effect("How fast a node reads when it scrubs in the background.");
+pub(super) const OBJECT_STORE: Definition = stored("object.store.url", "", Store)
+    .effect("The object store for the backup and for tiered topics. It can't be unset.");
+pub(super) const BACKUP_INTERVAL: Definition = stored("backup.interval.ms", "20000", Long(100))
+    .effect("How often the backup takes what is new.");
+pub(super) const BACKUP_WINDOW: Definition =
+    stored("backup.window.ms", "604800000", Long(1_000)).effect("How far back a restore can go.");
 
 const _: () = assert!(TOPIC_PARTITIONS_MAX == 4_096);
 
@@ -128,6 +139,9 @@ pub(super) const CLUSTER: &[Definition] = &[
     ERASE_WITHIN,
     SCRUB_INTERVAL,
     SCRUB_RATE,
+    OBJECT_STORE,
+    BACKUP_INTERVAL,
+    BACKUP_WINDOW,
 ];
 
 /// The broker settings that Kafka's tools change at run time. Listeners, certificates and

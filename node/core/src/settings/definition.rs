@@ -45,6 +45,8 @@ pub enum Values {
     Url,
     /// `HOST:PORT`, or nothing.
     Address,
+    /// The URL of an object store without a login, an absolute path, or nothing.
+    Store,
 }
 
 /// Where a value comes from.
@@ -182,6 +184,7 @@ impl Definition {
             Values::Words(words) => list(&|item| words.contains(&item)),
             Values::Url => (text.is_empty() || is_url(text)).then(|| text.to_owned()),
             Values::Address => (text.is_empty() || is_address(text)).then(|| text.to_owned()),
+            Values::Store => (text.is_empty() || is_store(text)).then(|| text.to_owned()),
             Values::Replicas if text == "*" => Some(text.to_owned()),
             Values::Replicas => list(&|item| {
                 let is_number =
@@ -215,6 +218,9 @@ impl Definition {
             Values::Words(words) => format!("a list of {}", words.join(" and ")),
             Values::Replicas => "a list of PARTITION:NODE, or *".to_owned(),
             Values::Address => "one HOST:PORT, such as sql.example:5433".to_owned(),
+            Values::Store => "s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER or an \
+                              absolute path; credentials belong into each node's environment"
+                .to_owned(),
             Values::Url => "one URL such as http://registry:8081; a login belongs into each \
                             node's schema-registry-login"
                 .to_owned(),
@@ -227,6 +233,15 @@ fn is_address(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && host.bytes().all(is_allowed) && port.parse::<NonZeroU16>().is_ok()
     })
+}
+
+fn is_store(text: &str) -> bool {
+    let rest = ["s3://", "gs://", "az://"].iter().find_map(|scheme| text.strip_prefix(scheme));
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._/".contains(&byte);
+    match rest {
+        Some(rest) => rest.bytes().all(is_allowed) && rest.starts_with(char::is_alphanumeric),
+        None => text.strip_prefix("file://").unwrap_or(text).starts_with('/'),
+    }
 }
 
 fn is_url(text: &str) -> bool {

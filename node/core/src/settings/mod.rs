@@ -16,9 +16,9 @@ use std::sync::Arc;
 
 pub use self::catalog::TOPIC;
 use self::catalog::{
-    AUTO_CREATE_TOPICS, CLUSTER, ERASE_WITHIN, GROUP, GROUP_HEARTBEAT_INTERVAL,
-    GROUP_SESSION_TIMEOUT, LATENCY_MODE, NODE, OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY,
-    SCRUB_INTERVAL, SCRUB_RATE, SQL_ADDRESS,
+    AUTO_CREATE_TOPICS, BACKUP_INTERVAL, BACKUP_WINDOW, CLUSTER, ERASE_WITHIN, GROUP,
+    GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT, LATENCY_MODE, NODE, OBJECT_STORE,
+    OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY, SCRUB_INTERVAL, SCRUB_RATE, SQL_ADDRESS,
 };
 pub use self::definition::{Definition, Edit, EditKind, Source, Values};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -58,6 +58,19 @@ impl Overrides {
     #[must_use]
     pub fn has_schema_registry(&self) -> bool {
         self.get(SCHEMA_REGISTRY.name).is_some_and(|url| !url.is_empty())
+    }
+
+    /// The URL of the object store that these settings of the cluster name.
+    #[must_use]
+    pub fn object_store(&self) -> Option<&str> {
+        self.get(OBJECT_STORE.name).filter(|url| !url.is_empty())
+    }
+
+    /// These settings of the cluster with another object store.
+    #[must_use]
+    pub fn with_object_store(mut self, url: Option<&str>) -> Overrides {
+        self.set(OBJECT_STORE.name, url.map(str::to_owned));
+        self
     }
 
     /// Names and values, ascending by name.
@@ -198,6 +211,21 @@ impl Settings {
         self.get(&Scope::Cluster, SCHEMA_REGISTRY.name).filter(|url| !url.is_empty())
     }
 
+    #[must_use]
+    pub fn object_store(&self) -> Option<&str> {
+        self.0.get(&Scope::Cluster)?.object_store()
+    }
+
+    #[must_use]
+    pub fn backup_interval_ms(&self) -> u64 {
+        self.long(&BACKUP_INTERVAL)
+    }
+
+    #[must_use]
+    pub fn backup_window_ms(&self) -> u64 {
+        self.long(&BACKUP_WINDOW)
+    }
+
     /// The `HOST:PORT` of the cluster's SQL server.
     #[must_use]
     pub fn sql_address(&self) -> Option<&str> {
@@ -275,6 +303,13 @@ impl Settings {
         if number(interval) >= number(timeout) {
             let reason = "consumer.heartbeat.interval.ms must be less than \
                           consumer.session.timeout.ms";
+            return Err(ConfigError::Conflict { reason });
+        }
+        if *scope == Scope::Cluster
+            && self.object_store().is_some()
+            && next.object_store().is_none()
+        {
+            let reason = "object.store.url can't be unset: records may be in that store alone";
             return Err(ConfigError::Conflict { reason });
         }
         Ok(next.overrides(scope))

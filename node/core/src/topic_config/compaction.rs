@@ -78,7 +78,7 @@ impl TopicConfig {
         Ok(())
     }
 
-    fn parsed<T: FromStr>(&self, name: &str, cluster: &Settings) -> Option<T> {
+    pub(super) fn parsed<T: FromStr>(&self, name: &str, cluster: &Settings) -> Option<T> {
         self.kafka_value(Definition::of_topic(name)?, cluster).0.parse().ok()
     }
 }

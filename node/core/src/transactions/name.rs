@@ -49,7 +49,7 @@ impl Transaction {
         (self.session.epoch, self.number)
     }
 
-    pub(crate) fn write(&self, writer: &mut Writer) {
+    pub fn write(&self, writer: &mut Writer) {
         writer.option(self.id.as_ref(), |writer, id| id.write(writer));
         self.session.write(writer);
         writer.u64(self.number);
@@ -59,7 +59,7 @@ impl Transaction {
         1 + self.id.as_ref().map_or(0, |id| 4 + id.as_str().len()) + 8 + 2 + 8
     }
 
-    pub(crate) fn read(reader: &mut Reader) -> Result<Transaction, DecodeError> {
+    pub fn read(reader: &mut Reader) -> Result<Transaction, DecodeError> {
         Ok(Transaction {
             id: reader.option(TransactionalId::read)?,
             session: Session::read(reader)?,

@@ -29,7 +29,7 @@ use super::status::answer;
 use crate::status::IntoGrpc as _;
 use node_service::access::{Operation, Resource};
 use node_service::error::ApiError;
-use node_service::{RequestContext, integrity};
+use node_service::{RequestContext, backup, integrity};
 
 /// quipu.v1.Admin.
 pub(super) struct AdminService;
@@ -115,6 +115,28 @@ impl Admin for AdminService {
         request: Request<v1::EraseRequest>,
     ) -> Result<Response<v1::Erasure>, Status> {
         answer(integrity::erase(&context_of(&request), request.get_ref()).await)
+    }
+
+    async fn describe_backup(
+        &self,
+        request: Request<v1::DescribeBackupRequest>,
+    ) -> Result<Response<v1::BackupStatus>, Status> {
+        answer(backup::describe(&context_of(&request)))
+    }
+
+    async fn back_up(
+        &self,
+        request: Request<v1::BackUpRequest>,
+    ) -> Result<Response<v1::BackupStatus>, Status> {
+        let ctx = context_of(&request);
+        run_cluster_action(&request, ctx.unless_stopped(backup::back_up(&ctx)).boxed()).await
+    }
+
+    async fn restore(
+        &self,
+        request: Request<v1::RestoreRequest>,
+    ) -> Result<Response<v1::RestoreProgress>, Status> {
+        answer(backup::restore(&context_of(&request), request.into_inner()).boxed().await)
     }
 
     async fn describe_integrity(

@@ -146,3 +146,10 @@ pub(super) async fn traffic(session: Caller) -> Reply<Json<Traffic>> {
 pub(super) async fn latency(session: Caller) -> Reply<Json<DescribeLatencyResponse>> {
     Ok(Json(session.client.admin().latency().boxed().await?))
 }
+
+/// Read the state of the backup and of tiered storage. The answer has the fields of gRPC's
+/// `BackupStatus`.
+#[utoipa::path(get, path = "/v1/backup", tag = "cluster", responses((status = 200, body = Object)))]
+pub(super) async fn backup(session: Caller) -> Reply<Json<quipu_proto::v1::BackupStatus>> {
+    Ok(Json(session.client.admin().backup_status().boxed().await?))
+}

@@ -48,6 +48,7 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(cluster::list_nodes))
         .routes(routes!(cluster::traffic))
         .routes(routes!(cluster::latency))
+        .routes(routes!(cluster::backup))
         .routes(routes!(integrity::erase))
         .routes(routes!(integrity::verify))
         .routes(routes!(integrity::integrity))

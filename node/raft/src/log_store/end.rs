@@ -13,7 +13,7 @@ use node_storage::{Engine, ScanLimit, Space, StorageError, keys};
 /// # Errors
 /// Fails if a damaged block extends past this log, so that its end is unknown, or if the disk can't
 /// be read at all.
-pub(super) fn last_index(engine: &dyn Engine, group: GroupId) -> Result<Option<u64>, StorageError> {
+pub(crate) fn last_index(engine: &dyn Engine, group: GroupId) -> Result<Option<u64>, StorageError> {
     match engine.last_before(Space::Log, &keys::log(group)) {
         Ok(None) => Ok(None),
         Ok(Some((key, _))) => Ok(keys::parse_log_entry(&key).map(|(_, index)| index)),

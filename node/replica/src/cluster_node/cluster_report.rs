@@ -120,7 +120,7 @@ fn replica_report(replica: &Replica) -> ReplicaReport {
     ReplicaReport {
         replica: replica.raft().replica(),
         runs: summary.role != Role::Stopped,
-        bytes: replica.partition().map_or(0, |partition| partition.view().bytes_kept),
+        bytes: replica.partition().map_or(0, |partition| partition.view().local_bytes()),
         time_ahead_ms: replica.partition().map_or(0, |partition| partition.time_ahead_ms()),
         leads,
     }

@@ -13,7 +13,9 @@
 //! - `reconcile`: makes local replicas and Raft memberships match the metadata.
 //! - `maintenance`: retention, the disk reserve, and log writer metrics.
 //! - `upkeep`: runs the cleaner, erasures, sweeps and scrubs.
+//! - `backup`: the rounds of the backup, and restores.
 
+mod backup;
 mod cluster_report;
 mod coordinators;
 mod deletion;
@@ -43,6 +45,7 @@ use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use backup::StepError;
 pub use coordinators::{
     Assignment, CoordinatorError, GroupSessions, KafkaHeartbeatRequest, LeaderClassicGroup,
     LeaderConsumerGroup,
@@ -55,6 +58,7 @@ pub use replica::{OpenError, Replica};
 pub use upkeep::IntegritySurvey;
 
 use self::replica::Opener;
+use crate::archive::{Archive, ArchiveParts};
 use crate::linearize::Linearizer;
 use crate::liveness::{Liveness, LivenessParts};
 use crate::partition::{EntryCache, Partition, PartitionContext};
@@ -111,6 +115,8 @@ pub struct ClusterNode {
     transaction_queues: transactions::Queues,
     recent_syncs: Mutex<cluster_report::RecentSyncs>,
     upkeep: upkeep::Upkeep,
+    archive: Arc<Archive>,
+    backup: backup::BackupState,
 }
 
 /// Why a partition can't be reached on this node.
@@ -148,7 +154,15 @@ impl ClusterNode {
             metrics: node_ctx.metrics.clone(),
         };
         let (publish, metadata) = watch::channel(Arc::new(MetadataState::default()));
+        let archive = Archive::new(ArchiveParts {
+            cluster: cluster_id,
+            metadata: metadata.clone(),
+            network: node_ctx.peers.network(),
+            clock: node_ctx.clock.clone(),
+            metrics: node_ctx.metrics.clone(),
+        });
         let tables = TableRules {
+            archive: Some(archive.clone()),
             supported: node_ctx.config.release.levels,
             snapshot_after: node_ctx.config.table_logs.snapshot_after,
             ..TableRules::default()
@@ -158,7 +172,7 @@ impl ClusterNode {
         let upkeep = upkeep::Upkeep::default();
         let registry = Self::build_registry(
             &node_ctx,
-            cluster_id,
+            archive.clone(),
             linearizer.clone(),
             publish,
             tables,
@@ -186,6 +200,8 @@ impl ClusterNode {
             transaction_queues: transactions::Queues::default(),
             recent_syncs: Mutex::default(),
             upkeep,
+            archive,
+            backup: backup::BackupState::default(),
         });
         cluster_node.open_stored_replicas().await?;
         cluster_node.spawn_tasks();
@@ -194,13 +210,14 @@ impl ClusterNode {
 
     fn build_registry(
         node_ctx: &NodeContext,
-        cluster_id: ClusterId,
+        archive: Arc<Archive>,
         linearizer: Linearizer,
         publish_metadata: watch::Sender<Arc<MetadataState>>,
         tables: TableRules,
         shared: &Arc<SharedLimits>,
         upkeep: &upkeep::Upkeep,
     ) -> Registry {
+        let cluster_id = archive.parts.cluster;
         let permits = usize::try_from(node_ctx.config.append_in_flight_bytes_max);
         let permits = permits.unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         let partitions = Arc::new(PartitionContext {
@@ -210,6 +227,7 @@ impl ClusterNode {
             admission: shared.admission.clone(),
             findings: upkeep.findings.clone(),
             seal_now: upkeep.seal_now.clone(),
+            archive,
             append_bytes: Arc::new(Semaphore::new(permits)),
             entry_cache: EntryCache::new(node_ctx.config.key_read_cache_bytes),
         });
@@ -263,6 +281,7 @@ impl ClusterNode {
         self.spawn(self.clone().run_admission());
         self.spawn(self.clone().run_retention());
         self.spawn(self.clone().run_upkeep());
+        self.spawn(self.clone().run_backup());
         self.spawn(self.clone().run_drain());
         self.spawn(self.clone().maintain_groups());
         self.spawn(self.clone().maintain_transactions());

@@ -157,7 +157,7 @@ impl ClusterNode {
                 pause(longest, &mut node_recoveries).await;
             }
             let attempts = failed.as_ref().map_or(0, |failed| failed.attempts).saturating_add(1);
-            let Err(failure) = self.try_to_open(&local_replica, attempts).await else { break };
+            let Err(failure) = self.try_to_open(&mut local_replica, attempts).await else { break };
             if matches!(failure, OpenError::NotWanted) {
                 self.registry.drop_closed(&local_replica);
                 return;
@@ -174,9 +174,10 @@ impl ClusterNode {
     /// The first attempt contacts no peer, so that intact replicas never wait behind damaged ones.
     async fn try_to_open(
         &self,
-        local_replica: &LocalReplica,
+        local_replica: &mut LocalReplica,
         attempt: u32,
     ) -> Result<(), OpenError> {
+        Box::pin(self.seed(local_replica)).await?;
         let repairs = attempt > 1;
         let permits = if repairs { &self.open_permits.again } else { &self.open_permits.first };
         let _permit = permits.acquire().await;

@@ -333,7 +333,7 @@ impl Registry {
 
     /// Writes through the log writer's queue, behind the replica's pending writes. A direct write
     /// could overtake them, and they would then restore rows that it has deleted.
-    async fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
+    pub(super) async fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         self.opener.groups.writer.submit(WriteRequest { batch, sync: true, done });

@@ -42,6 +42,8 @@ pub enum OpenError {
     Damaged(#[from] UnrepairedError),
     #[error("another replica of the group is known here, or none is wanted")]
     NotWanted,
+    #[error("it can't be restored from the backup: {0}")]
+    Restore(#[from] super::StepError),
 }
 
 impl OpenError {
@@ -55,7 +57,11 @@ impl OpenError {
                 error.kind() == io::ErrorKind::InvalidData
                     || matches!(inner, Some(StorageError::Damaged { .. }))
             }
-            Self::Storage(_) | Self::Raft(_) | Self::Record { .. } | Self::NotWanted => false,
+            Self::Storage(_)
+            | Self::Raft(_)
+            | Self::Record { .. }
+            | Self::NotWanted
+            | Self::Restore(_) => false,
         }
     }
 }

@@ -1,15 +1,18 @@
 //! Follows the back pointers between the records of a key.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
 use node_core::blocks::{BlockIndex, RecordFacts};
 use node_core::partition::{IndexRecord, KeyHash, PointerRow, SKIP_POINT_VERSIONS};
+use tokio::time::Instant;
 
 use super::Partition;
 use super::index::IndexError;
 use super::read::{BatchReadError, Tier};
+use super::read_key::KeyReadError;
+use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
 /// The index record of a larger entry is large too, and its lookup is a small part of the read.
@@ -34,6 +37,15 @@ pub(super) struct BackPointers<'a> {
     block: Option<Arc<BlockIndex>>,
     /// The last index records that were read, if their entries are small.
     index_records: VecDeque<Arc<IndexRecord>>,
+    /// The results so far, of a walk that begins again for each remote segment that it needs.
+    answers: Option<BTreeMap<(Lookup, u64), Option<u64>>>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Lookup {
+    Previous,
+    PreviousSkipPoint,
+    NextKept,
 }
 
 /// A row with back pointers.
@@ -53,6 +65,7 @@ impl<'a> BackPointers<'a> {
             row: None,
             block: None,
             index_records: VecDeque::new(),
+            answers: None,
         }
     }
 
@@ -61,6 +74,25 @@ impl<'a> BackPointers<'a> {
         Self {
             cached_rows_left: Some(limits::KEY_RECORDS_AT_ONCE),
             ..Self::of(partition, sealed_end)
+        }
+    }
+
+    /// Runs `walk`, which may block on the disk, again after each remote index that it has missed.
+    pub(super) async fn fetching<T, E: Into<KeyReadError>>(
+        &mut self,
+        deadline: Instant,
+        mut walk: impl FnMut(&mut Self) -> Result<T, E>,
+    ) -> Result<T, KeyReadError> {
+        loop {
+            match run_in_place(WorkClass::Client, || walk(self)).await.map_err(Into::into) {
+                Err(KeyReadError::Read(BatchReadError::NotFetched(segment)))
+                    if Instant::now() < deadline =>
+                {
+                    Box::pin(self.partition.reader.fetch_index(&segment)).await?;
+                    self.answers.get_or_insert_default();
+                }
+                walked => return walked,
+            }
         }
     }
 
@@ -74,11 +106,7 @@ impl<'a> BackPointers<'a> {
 
     /// The offset of the record before the one at `offset` that has the same key.
     pub(super) fn previous(&mut self, offset: u64) -> Result<Option<u64>, BatchReadError> {
-        Ok(match self.row_at(offset)? {
-            Row::Index(record) => record.previous_of_key(offset),
-            Row::Backfilled(row) => row.previous_of_key(offset),
-            Row::Block(index) => facts(index, offset)?.previous,
-        })
+        self.look_up(Lookup::Previous, offset)
     }
 
     /// The offset of the same key's skip point before the one at `offset`.
@@ -86,17 +114,35 @@ impl<'a> BackPointers<'a> {
         &mut self,
         offset: u64,
     ) -> Result<Option<u64>, BatchReadError> {
-        Ok(match self.row_at(offset)? {
-            Row::Index(record) => record.previous_skip_point(offset),
-            Row::Backfilled(row) => row.previous_skip_point(offset),
-            Row::Block(index) => facts(index, offset)?.previous_skip_point,
-        })
+        self.look_up(Lookup::PreviousSkipPoint, offset)
     }
 
     /// The first offset from `offset` on that may have a record, as far as one block tells.
     pub(super) fn skip_removed(&mut self, offset: u64) -> Result<u64, BatchReadError> {
-        let Some(index) = self.block_at(offset)? else { return Ok(offset) };
-        Ok(index.records_from(offset).first().map_or(index.offsets.end, |record| record.offset))
+        Ok(self.look_up(Lookup::NextKept, offset)?.unwrap_or(offset))
+    }
+
+    fn look_up(&mut self, lookup: Lookup, offset: u64) -> Result<Option<u64>, BatchReadError> {
+        if let Some(known) = self.answers.as_ref().and_then(|it| it.get(&(lookup, offset))) {
+            return Ok(*known);
+        }
+        let answer = match lookup {
+            Lookup::Previous => match self.row_at(offset)? {
+                Row::Index(record) => record.previous_of_key(offset),
+                Row::Backfilled(row) => row.previous_of_key(offset),
+                Row::Block(index) => facts(index, offset)?.previous,
+            },
+            Lookup::PreviousSkipPoint => match self.row_at(offset)? {
+                Row::Index(record) => record.previous_skip_point(offset),
+                Row::Backfilled(row) => row.previous_skip_point(offset),
+                Row::Block(index) => facts(index, offset)?.previous_skip_point,
+            },
+            Lookup::NextKept => self.block_at(offset)?.map(|index| {
+                index.records_from(offset).first().map_or(index.offsets.end, |it| it.offset)
+            }),
+        };
+        self.answers.as_mut().map(|answers| answers.insert((lookup, offset), answer));
+        Ok(answer)
     }
 
     /// Whether the record at `offset` is neither below `start` nor removed by the cleaner.
@@ -113,7 +159,7 @@ impl<'a> BackPointers<'a> {
             return Err(not_cached(offset));
         }
         if self.block.as_ref().is_none_or(|index| !index.offsets.contains(&offset)) {
-            self.block = Some(Arc::new(self.partition.shared.blocks.index_at(offset)?));
+            self.block = Some(Arc::new(self.partition.block_index_at(offset)?));
         }
         Ok(self.block.clone())
     }

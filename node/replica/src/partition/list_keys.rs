@@ -108,8 +108,10 @@ impl Partition {
         let mut doubtful = BTreeMap::new();
         let mut copier = KeyCopier::default();
         let mut next = cursor.next;
-        let find_first_records = || -> Result<(), BatchReadError> {
-            for _ in 0..limits::KEY_LIST_SCANNED_MAX {
+        let (mut steps, mut fetches) =
+            (0..limits::KEY_LIST_SCANNED_MAX, 0..limits::REMOTE_BLOCKS_AT_ONCE);
+        let mut find_first_records = || -> Result<(), BatchReadError> {
+            for _ in &mut steps {
                 if next >= end || copier.wanted.len() == keys_max {
                     break;
                 }
@@ -132,7 +134,16 @@ impl Partition {
             }
             Ok(())
         };
-        run_in_place(WorkClass::Client, find_first_records).await?;
+        loop {
+            match run_in_place(WorkClass::Client, &mut find_first_records).await {
+                Err(BatchReadError::NotFetched(segment)) if fetches.next().is_some() => {
+                    Box::pin(self.reader.fetch_index(&segment)).await?;
+                }
+                // The page ends here.
+                Err(BatchReadError::NotFetched(_)) => break,
+                found => break found?,
+            }
+        }
         while !copier.is_full() {
             let mut batches = self.batches_at(&copier.wanted, usize::MAX, memory).await?;
             if batches.is_empty() {

@@ -57,7 +57,9 @@ impl Partition {
         let mut next = 0;
         while count > 1 && self.takes_misplaced_keys() && !self.has_misplaced_keys() {
             let view = views.borrow_and_update().clone();
-            next = view.log_start.max(next);
+            // The check is not worth a download of all old records at each start.
+            next =
+                view.log_start.max(next).max(if view.is_remote() { view.sealed_end() } else { 0 });
             if next >= view.high_watermark {
                 if views.changed().await.is_err() {
                     return;

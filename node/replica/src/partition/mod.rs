@@ -17,13 +17,14 @@
 //! - `producers`: lists the producer state, for tools.
 //! - `retention`: deletes records by age and size; `trim`: deletes them on request.
 //! - `blocks`: sealed records; `cleaner`: seals, compacts and erases; `proofs`: of sealed records.
-//! - `scrub`: checks blocks and chain hashes.
+//! - `scrub`: checks blocks and chain hashes; `base`: the snapshot that a backup takes.
 
 mod aborted;
 mod append;
 mod back_pointers;
 mod backfill;
 mod barrier;
+mod base;
 mod blocks;
 mod cleaner;
 pub mod decode;
@@ -79,8 +80,10 @@ pub use read::{BatchReadError, BatchReader};
 pub use read_key::{Backward, KeyQuery, KeyRead};
 pub(crate) use scrub::ChainCheck;
 pub use select::{LeftOut, Picked, Selected};
+pub(crate) use transactions::marker_batch;
 pub use trim::TrimError;
 
+use crate::archive::Archive;
 use crate::findings::Findings;
 use crate::linearize::Linearizer;
 use crate::liveness::GroupActivity;
@@ -101,6 +104,7 @@ pub struct PartitionContext {
     pub(crate) findings: Arc<Findings>,
     /// Signalled when a proof waits for records to be sealed.
     pub(crate) seal_now: Arc<Notify>,
+    pub(crate) archive: Arc<Archive>,
 }
 
 /// One partition's replica.

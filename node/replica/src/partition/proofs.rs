@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::blocks::records_of;
 use super::{BatchReadError, BatchReader, Partition, PartitionView, ReadError, scan};
+use crate::archive::Access;
 use node_runtime::env::WorkClass;
 
 #[derive(Debug, Clone, Copy)]
@@ -140,7 +141,7 @@ impl Partition {
 impl BatchReader {
     async fn replay_at(&self, offset: u64) -> Result<Replayed, ReadError> {
         let _permit = self.flow.admit(0).await;
-        let block = self.block_at(offset).await?;
+        let block = self.block_at(offset, Access::Point).await?;
         Ok(scan::detached(WorkClass::LargeBatch, move || Replayed::of(&block)).await?)
     }
 }

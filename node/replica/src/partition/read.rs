@@ -10,10 +10,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use node_core::blocks::Stamp;
+use node_core::blocks::{RemoteSegment, Stamp};
 use node_core::cause::Cause;
 use node_core::partition::{ErasedKeys, IndexRecord};
 use node_core::zoo::{self, Bug};
+use node_objects::StoreError;
 
 pub(super) use self::scattered::Tier;
 use super::index::{IndexError, OffsetIndex};
@@ -42,6 +43,11 @@ pub enum BatchReadError {
     },
     #[error("the block at offset {offset} is damaged, and no replica could give it")]
     Block { offset: u64 },
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    /// The caller fetches the segment's index, and tries again.
+    #[error("the index of a remote segment is not in memory")]
+    NotFetched(Box<RemoteSegment>),
     #[error("the replica is closing")]
     Closed,
     /// An index does not match the log.
@@ -194,11 +200,11 @@ impl BatchReader {
             return Err(BatchReadError::Record { offset, reason: "the replica is catching up" });
         }
         let erased = sealed.erased.ends().any(|end| offset < end).then(|| sealed.erased.clone());
-        if offset >= sealed.offsets.end {
+        if offset >= view.sealed_end() {
             return Ok(Plan { erased, ..Plan::new(wanted, records) });
         }
         let bytes = usize::try_from(sealed.bytes).unwrap_or(usize::MAX).min(bytes_max).max(1);
-        let next_offset = end.min(sealed.offsets.end);
+        let next_offset = end.min(view.sealed_end());
         Ok(Plan { is_sealed: true, erased, bytes, next_offset, ..Plan::new(wanted, Vec::new()) })
     }
 
@@ -318,8 +324,7 @@ impl BatchReader {
             let sealed = start..sealed_end();
             if !sealed.is_empty() {
                 start = sealed.end;
-                let found = self.with_blocks(move |store| store.first_where(sealed, reached));
-                if let Some(record) = found.await? {
+                if let Some(record) = self.first_sealed_where(sealed, reached).await? {
                     return Ok(record.offset);
                 }
             }

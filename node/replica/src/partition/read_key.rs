@@ -24,7 +24,6 @@ use super::machine::PartitionView;
 use super::memory::Reservation;
 use super::read::BatchReadError;
 use super::scan::{self, Visitor};
-use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
 /// The parameters of a read by key.
@@ -128,18 +127,15 @@ impl Partition {
     async fn check_cursor(&self, view: &PartitionView, query: &KeyQuery) -> Result<(), ReadError> {
         let Some(Backward { before: Some(cursor), .. }) = query.backward else { return Ok(()) };
         let least = RecordRef { offset: view.log_start, ..cursor };
-        let check = || {
-            let mut pointers = BackPointers::of(self, view.sealed_end());
-            match pointers.newest(KeyHash::of(&query.key), view.high_watermark)? {
-                Some((newest, skip_point))
-                    if pointers.lowest(newest, skip_point, least)? == cursor =>
-                {
-                    Ok(())
-                }
-                _ => Err(ReadError::WrongCursor { version: cursor.version, offset: cursor.offset }),
-            }
+        let check = |pointers: &mut BackPointers<'_>| -> Result<bool, BatchReadError> {
+            let newest = pointers.newest(KeyHash::of(&query.key), view.high_watermark)?;
+            let Some((newest, skip_point)) = newest else { return Ok(false) };
+            Ok(pointers.lowest(newest, skip_point, least)? == cursor)
         };
-        run_in_place(WorkClass::Client, check).await
+        match BackPointers::of(self, view.sealed_end()).fetching(query.deadline, check).await? {
+            true => Ok(()),
+            false => Err(ReadError::WrongCursor { version: cursor.version, offset: cursor.offset }),
+        }
     }
 
     /// A view in which the keys of all records are indexed.
@@ -175,20 +171,18 @@ impl Partition {
             log_start,
             end: view.high_watermark,
         };
-        let mut find_and_read = |mut pointers: BackPointers<'_>| {
-            let (version, record_refs) = wanted.find(&mut pointers)?;
+        let mut find_and_read = |pointers: &mut BackPointers<'_>| {
+            let (version, record_refs) = wanted.find(pointers)?;
             let offsets = record_refs.iter().rev().map(|record_ref| record_ref.offset);
             let batches = self.local_batches_at(offsets, pointers.tier(), query.bytes_max, memory);
             Ok::<_, KeyReadError>((version, record_refs, batches))
         };
         let (version, mut record_refs, mut batches) =
-            match find_and_read(BackPointers::cached(self, view.sealed_end())) {
+            match find_and_read(&mut BackPointers::cached(self, view.sealed_end())) {
                 Ok(found) => found,
                 Err(_) => {
-                    run_in_place(WorkClass::Client, || {
-                        find_and_read(BackPointers::of(self, view.sealed_end()))
-                    })
-                    .await?
+                    let mut pointers = BackPointers::of(self, view.sealed_end());
+                    pointers.fetching(query.deadline, find_and_read).await?
                 }
             };
         loop {

@@ -52,6 +52,8 @@ impl Partition {
         // A full disk stops all appends, which is worse than a transfer that begins again.
         let is_disk_low = self.context.linearizer.liveness.any_disk_low();
         let purge_limit = self.raft.purge_limit().filter(|_| !is_disk_low).unwrap_or(u64::MAX);
+        // With blocks it only trims, and the entries stay.
+        let backed_up_end = if view.sealed.is_some() { u64::MAX } else { self.purgeable_end() };
         if !self.context.linearizer.liveness.clock_is_trusted() {
             tracing::warn!(group = %self.group(), "retention waits: the clocks disagree");
             return;
@@ -81,7 +83,10 @@ impl Partition {
             };
         let stable = view.checkpoints.iter().take_while(|it| it.next_offset <= view.stable_offset);
         let indexes = stable.map(|checkpoint| checkpoint.position.index);
-        let allowed = indexes.take_while(|index| *index <= purge_limit).last().unwrap_or(0);
+        let allowed = indexes
+            .take_while(|index| *index <= purge_limit && *index < backed_up_end)
+            .last()
+            .unwrap_or(0);
         let checkpoint_index = checkpoint_index.min(allowed);
         let time = self.stamp(now_ms).max(checkpoint_time.unwrap_or_default());
         let target = view.checkpoints.iter().find(|it| it.position.index == checkpoint_index);

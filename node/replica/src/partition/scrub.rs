@@ -4,12 +4,14 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use node_core::blocks::Placed;
 use node_core::cause::Cause;
 use node_core::partition::{ChainHash, IndexRecord, PartitionState};
 use quipu_proof::Frontier;
 
 use super::proofs::Replayed;
 use super::{BatchReadError, BatchReader, Partition};
+use crate::archive::Access;
 use node_raft::LogCommandBytes;
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
@@ -91,7 +93,11 @@ impl Partition {
         tree: &mut Frontier,
     ) -> Result<(u64, usize), BatchReadError> {
         let reader = BatchReader { disk: WorkClass::Upkeep, ..self.reader.clone() };
-        let block = reader.block_at(offset).await?;
+        // `quipu backup verify` checks those, once for all replicas.
+        if let Placed::Remote(segment) = reader.placed_at(offset).await? {
+            return Ok((segment.offsets.end, 0));
+        }
+        let block = reader.block_at(offset, Access::Point).await?;
         let checked = (block.index.offsets.end, block.data.len());
         if block.index.has_tree() {
             let Replayed { before, after, .. } =

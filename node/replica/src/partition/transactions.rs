@@ -4,6 +4,7 @@ use node_core::ids::ProducerId;
 use node_core::partition::{
     AppendBatch, BatchIds, BatchKeys, KeyHash, OpenTransactions, TransactionStep,
 };
+use node_core::topic_config::TopicConfig;
 use node_core::transactions::{Decision, Session, Transaction};
 use parking_lot::MutexGuard;
 use quipu_batch::BatchHeader;
@@ -25,20 +26,10 @@ impl Partition {
         decision: Decision,
         deadline: Instant,
     ) -> Result<(), AppendError> {
-        let Session { producer, epoch } = transaction.session;
-        let now_ms = self.context.clock.now_ms().try_into().unwrap_or(i64::MAX);
-        let batch = quipu_batch::transactional::marker(
-            producer.0,
-            epoch.0,
-            decision == Decision::Commit,
-            now_ms,
-        );
-        // Like the topic's other batches, so that it can share their entry.
-        let keys = self.config.borrow().keys_indexed.then(BatchKeys::default);
-        let ids = self.config.borrow().events.ids_unique.then(BatchIds::default);
-        let on_disk = keys.is_some() || ids.is_some();
-        let step = Some(Box::new(TransactionStep { transaction, marker: Some(decision) }));
-        let marker = NewAppend { keys, ids, on_disk, step, ..NewAppend::plain(batch, deadline) };
+        let now_ms = self.context.clock.now_ms();
+        let AppendBatch { bytes, keys, ids, on_disk, step, .. } =
+            marker_batch(&self.config.borrow(), transaction, decision, now_ms);
+        let marker = NewAppend { keys, ids, on_disk, step, ..NewAppend::plain(bytes, deadline) };
         match self.enqueue(marker).await?.answer().await {
             Ok(_) | Err(AppendError::TransactionEnded) => Ok(()),
             Err(failure) => Err(failure),
@@ -135,4 +126,23 @@ impl Partition {
         let ended = views.wait_for(|_| !self.open_transactions().contains(transaction));
         timeout_at(deadline, ended).await.is_ok()
     }
+}
+
+/// The batch that ends a transaction.
+pub(crate) fn marker_batch(
+    config: &TopicConfig,
+    transaction: Transaction,
+    decision: Decision,
+    now_ms: u64,
+) -> AppendBatch {
+    let (Session { producer, epoch }, commits) =
+        (transaction.session, decision == Decision::Commit);
+    let now_ms = now_ms.try_into().unwrap_or(i64::MAX);
+    let bytes = quipu_batch::transactional::marker(producer.0, epoch.0, commits, now_ms);
+    // Like the topic's other batches, so that it can share their entry.
+    let keys = config.keys_indexed.then(BatchKeys::default);
+    let ids = config.events.ids_unique.then(BatchIds::default);
+    let on_disk = keys.is_some() || ids.is_some();
+    let step = Some(Box::new(TransactionStep { transaction, marker: Some(decision) }));
+    AppendBatch { keys, ids, on_disk, step, ..AppendBatch::plain(bytes) }
 }

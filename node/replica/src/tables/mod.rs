@@ -23,6 +23,7 @@ use node_core::zoo::{self, Bug};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
+use crate::archive::Archive;
 use node_raft::{Applied, AppliedRows, StateMachine, StateSnapshot};
 use node_runtime::limits;
 use node_storage::{Engine, WriteBatch, keys, row};
@@ -181,12 +182,19 @@ pub struct TableRules {
     pub(crate) snapshot_after: u64,
     /// Receives a finalized level that this build does not support.
     pub(crate) unsupported_level: watch::Sender<Option<FeatureLevel>>,
+    /// Gets each applied entry for the backup.
+    pub(crate) archive: Option<Arc<Archive>>,
 }
 
 impl Default for TableRules {
     fn default() -> Self {
         let snapshot_after = limits::TABLE_SNAPSHOT_ENTRIES;
-        Self { supported: SUPPORTED, snapshot_after, unsupported_level: watch::Sender::new(None) }
+        Self {
+            supported: SUPPORTED,
+            snapshot_after,
+            unsupported_level: watch::Sender::new(None),
+            archive: None,
+        }
     }
 }
 
@@ -261,7 +269,10 @@ impl<T: Table> TableMachine<T> {
         Ok((machine, shared))
     }
 
-    fn applied_one(&mut self) {
+    fn applied_one(&mut self, at: RaftPosition, command: Bytes) {
+        if let Some(archive) = &self.rules.archive {
+            archive.note_applied(self.group, at, command);
+        }
         self.entries_since_snapshot += 1;
         if self.entries_since_snapshot == self.rules.snapshot_after {
             self.shared.wants_snapshot.notify_one();
@@ -276,18 +287,18 @@ impl<T: Table> StateMachine for TableMachine<T> {
 
     fn apply_blank(&mut self, at: RaftPosition) {
         self.shared.read().apply_blank(at);
-        self.applied_one();
+        self.applied_one(at, Bytes::new());
     }
 
     fn apply_membership(&mut self, at: RaftPosition, membership: Bytes) {
         self.shared.read().apply_membership(at, membership);
-        self.applied_one();
+        self.applied_one(at, Bytes::new());
     }
 
     fn apply_command(&mut self, at: RaftPosition, command: Bytes) -> io::Result<Applied> {
-        let applied = self.shared.read().apply_encoded(at, command, self.rules.supported);
+        let applied = self.shared.read().apply_encoded(at, command.clone(), self.rules.supported);
         let applied = applied.map_err(|unreadable| self.rules.refuse(unreadable))?;
-        self.applied_one();
+        self.applied_one(at, command);
         Ok(applied)
     }
 

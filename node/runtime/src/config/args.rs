@@ -24,6 +24,8 @@ pub(super) struct CommandLineArgs {
     pub(super) print_versions: bool,
     /// `--print-segment`.
     pub(super) print_segment: Option<PathBuf>,
+    /// `--recover`, and whether `--yes` is given.
+    pub(super) recover: Option<bool>,
     /// `--generate`.
     pub(super) generate: Option<Document>,
 }
@@ -71,6 +73,16 @@ pub fn command() -> Command {
                 .value_parser(value_parser!(PathBuf))
                 .help("Print and check a segment file, then exit; with 1 if it is damaged"),
         )
+        .arg(Arg::new("recover").long("recover").action(ArgAction::SetTrue).help(
+            "Make this stopped node a cluster of its own after a majority is lost, then exit",
+        ))
+        .arg(
+            Arg::new("yes")
+                .long("yes")
+                .action(ArgAction::SetTrue)
+                .requires("recover")
+                .help("Recover without the question"),
+        )
         .arg(
             Arg::new("generate")
                 .long("generate")
@@ -100,6 +112,7 @@ pub(super) fn parse(
         print_config: matches.get_flag("print-config"),
         print_versions: matches.get_flag("print-versions"),
         print_segment: matches.remove_one("print-segment"),
+        recover: matches.get_flag("recover").then(|| matches.get_flag("yes")),
         generate: matches.remove_one("generate"),
     })
 }

@@ -56,6 +56,8 @@ pub struct Loaded {
     pub print_versions: bool,
     /// `--print-segment`: print and check this file instead of running; nothing else was read.
     pub print_segment: Option<PathBuf>,
+    /// `--recover`: do that instead of running; `true` with `--yes`.
+    pub recover: Option<bool>,
     /// `--generate`: print this instead of running; nothing else was read.
     pub generate: Option<Document>,
     origins: BTreeMap<&'static str, Origin>,
@@ -73,6 +75,7 @@ pub fn load(
         print_config: command_line.print_config,
         print_versions: command_line.print_versions,
         print_segment: command_line.print_segment,
+        recover: command_line.recover,
         generate: command_line.generate,
         origins: BTreeMap::new(),
     };

@@ -33,6 +33,7 @@ pub struct Metrics {
     pub peer: PeerMetrics,
     pub repair: RepairMetrics,
     pub opening: OpeningMetrics,
+    pub object_store: ObjectStoreMetrics,
     /// Passes of the cleaner that this node has finished as a leader.
     pub cleaner_passes: CounterMetric,
     /// Erasures of the cluster that are not complete in time.
@@ -160,6 +161,19 @@ pub struct OpeningMetrics {
     pub closed: GaugeMetric,
 }
 
+/// This node's requests to the object store.
+#[derive(Clone)]
+pub struct ObjectStoreMetrics {
+    pub requests: CounterMetric,
+    pub failures: CounterMetric,
+    pub sent_bytes: CounterMetric,
+    pub received_bytes: CounterMetric,
+    /// The part of the sent bytes that is remote segments.
+    pub segment_bytes: CounterMetric,
+    /// Seconds since the newest moment that can be restored; 0 without a backup.
+    pub backup_age: GaugeMetric,
+}
+
 impl Default for Metrics {
     fn default() -> Metrics {
         Metrics::new()
@@ -192,6 +206,7 @@ impl Metrics {
             peer,
             repair,
             opening,
+            object_store: ObjectStoreMetrics::register(&mut registrar),
             cleaner_passes: registrar.count("cleaner_passes", "Passes of the cleaner finished"),
             erasures_overdue: registrar.gauge("erasures_overdue", "Erasures not complete in time"),
             group_offset_commits: registrar
@@ -318,6 +333,23 @@ impl OpeningMetrics {
             failures: registrar.count("replica_open_failures", "Attempts that failed"),
             replaced: registrar.count("replicas_replaced", "Damaged replicas that begin anew"),
             closed: registrar.gauge("groups_closed", "Raft groups whose replica here is not open"),
+        }
+    }
+}
+
+impl ObjectStoreMetrics {
+    fn register(registrar: &mut Registrar<'_>) -> ObjectStoreMetrics {
+        ObjectStoreMetrics {
+            requests: registrar.count("object_store_requests", "Requests to the object store"),
+            failures: registrar.count("object_store_failures", "Those that failed"),
+            sent_bytes: registrar.bytes("object_store_sent", "Bytes uploaded"),
+            received_bytes: registrar.bytes("object_store_received", "Bytes downloaded"),
+            segment_bytes: registrar.bytes("remote_segment", "Bytes uploaded as remote segments"),
+            backup_age: registrar.gauge_with_unit(
+                "backup_age",
+                "Time since the newest moment that can be restored",
+                Unit::Seconds,
+            ),
         }
     }
 }

@@ -186,6 +186,13 @@ impl Network for PeerNetwork {
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Socket>> {
         self.0.clone().connect_to(address).boxed()
     }
+
+    fn object_store(
+        &self,
+        url: &str,
+    ) -> node_objects::StoreResult<Arc<dyn node_objects::ObjectStore>> {
+        self.0.network.object_store(url)
+    }
 }
 
 fn host_of(address: &str) -> &str {

@@ -113,6 +113,7 @@ pub async fn of_node(
     }
     concerns.extend(crate::transactions::concerns(cluster_node));
     concerns.extend(crate::integrity::concerns(cluster_node));
+    concerns.extend(crate::backup::concerns(cluster_node));
     pb::InspectAccessResponse { node_id: cluster_node.label().0, concerns }
 }
 

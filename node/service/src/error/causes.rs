@@ -145,6 +145,9 @@ impl ApiError {
             ReadError::Fault(BatchReadError::NoMemory(_)) => {
                 Self::overloaded(format!("{failure}; try again later, or ask another replica"))
             }
+            ReadError::Fault(BatchReadError::Store(_) | BatchReadError::NotFetched(_)) => {
+                Self::overloaded(format!("{what}: {failure}; try again later"))
+            }
             ReadError::Fault(BatchReadError::SearchUnfinished { .. }) => {
                 Self::new(ErrorCode::TimedOut, format!("{what}: {failure}; ask again to continue"))
             }

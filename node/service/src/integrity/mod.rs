@@ -46,7 +46,12 @@ pub async fn erase(ctx: &RequestContext, request: &v1::EraseRequest) -> ApiResul
             .await?
         {
             MetadataOutcome::ErasureBegun { id } => {
-                wait_until_hidden(&node, id, &erase, deadline).await
+                // A restore hides the key once the backup has the erasure.
+                futures::join!(
+                    wait_until_hidden(&node, id, &erase, deadline),
+                    node.try_to_back_up()
+                )
+                .0
             }
             refused => Err(ApiError::of_outcome(refused, topic.as_str())),
         }

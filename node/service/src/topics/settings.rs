@@ -172,14 +172,23 @@ async fn altered(
 }
 
 async fn alter_in(
-    cluster_node: &ClusterNode,
+    cluster_node: &Arc<ClusterNode>,
     owner: &Owner,
     edits: &[Edit],
 ) -> Result<(), ApiError> {
-    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let mut deadline = Instant::now() + limits::CALL_WITHIN;
     loop {
         let metadata = formed_metadata(cluster_node, deadline).await?;
         let Some(command) = plan(&metadata, owner, edits)? else { return Ok(()) };
+        if let MetadataCommand::Configure(Configure { expected, overrides, .. }) = &command
+            && let Some(url) =
+                overrides.object_store().filter(|url| Some(*url) != expected.object_store())
+        {
+            let began = Instant::now();
+            let accepted = cluster_node.accept_store(url).await;
+            accepted.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))?;
+            deadline += began.elapsed();
+        }
         match propose(cluster_node, command, Repeat::Harmful, deadline).await? {
             MetadataOutcome::TopicAltered | MetadataOutcome::Configured => return Ok(()),
             MetadataOutcome::SettingsStale if Instant::now() < deadline => {}
@@ -249,6 +258,9 @@ fn plan_scope(
         metadata.settings().edited(scope, edits).map_err(|error| invalid_config(&error))?;
     if overrides.has_schema_registry() && metadata.level() < FeatureLevel::EVENT_FORMATS {
         return Err(ApiError::level_too_low(FeatureLevel::EVENT_FORMATS));
+    }
+    if overrides.object_store().is_some() && metadata.level() < FeatureLevel::OBJECT_STORE {
+        return Err(ApiError::level_too_low(FeatureLevel::OBJECT_STORE));
     }
     let is_changed = overrides != expected;
     let configure = Configure { scope: scope.clone(), expected, overrides };

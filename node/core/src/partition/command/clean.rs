@@ -4,10 +4,10 @@ use bytes::Bytes;
 use quipu_proof::Frontier;
 
 use super::{KIND_CLEAN, VERSION};
-use crate::blocks::{Block, read_frontier, write_frontier};
+use crate::blocks::{Block, RemoteSegment, read_frontier, write_frontier};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::TopicId;
-use crate::limits::ERASURES_OPEN_MAX;
+use crate::limits::{ENTRY_BYTES_MAX, ERASURES_OPEN_MAX};
 use crate::partition::{KeyDigest, PassResult};
 use crate::time::EntryTime;
 
@@ -16,14 +16,17 @@ const STEP_ERASE: u8 = 2;
 const STEP_REPLACE: u8 = 3;
 const STEP_DROP: u8 = 4;
 const STEP_FINISH: u8 = 5;
+const STEP_STORE: u8 = 6;
+const STEP_RESTORE: u8 = 7;
 
-/// Known since [`BLOCKS`](crate::features::FeatureLevel::BLOCKS).
+/// Known since [`BLOCKS`](crate::features::FeatureLevel::BLOCKS); `Store` and `Restore` since
+/// [`OBJECT_STORE`](crate::features::FeatureLevel::OBJECT_STORE).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Clean {
     /// The leader's clock when it proposed the command.
     pub time: EntryTime,
-    /// Of the blocks that the leader has read. If they have changed since, only `Checkpoint` and
-    /// `Erase` take effect.
+    /// Of the blocks that the leader has read. If they have changed since, only `Checkpoint`,
+    /// `Erase` and `Restore` take effect.
     pub generation: u64,
     pub step: CleanStep,
 }
@@ -40,6 +43,17 @@ pub enum CleanStep {
     Drop { end: u64, dropped_bytes: u64 },
     /// Ends a pass, and purges the log up to a checkpoint.
     Finish { checkpoint_index: u64, result: PassResult },
+    /// Like `Replace`, with blocks that the object store has. After a copy, the log's entries may
+    /// still be read instead.
+    Store {
+        segment: Box<RemoteSegment>,
+        replaced_bytes: u64,
+        frontier: Option<Frontier>,
+        is_copy: bool,
+    },
+    /// Ends the entries that come from a backup of another topic: forgets that one's producers,
+    /// and takes over its erasures.
+    Restore,
 }
 
 impl Clean {
@@ -77,6 +91,14 @@ impl Clean {
                 writer.u64(*checkpoint_index);
                 result.write(&mut writer);
             }
+            CleanStep::Store { segment, replaced_bytes, frontier, is_copy } => {
+                writer.u8(STEP_STORE);
+                writer.u64(*replaced_bytes);
+                writer.option(frontier.as_ref(), write_frontier);
+                writer.bool(*is_copy);
+                writer.bytes(&segment.encode());
+            }
+            CleanStep::Restore => writer.u8(STEP_RESTORE),
         }
         writer.finish()
     }
@@ -101,6 +123,13 @@ impl Clean {
                 checkpoint_index: reader.u64()?,
                 result: PassResult::read(reader)?,
             },
+            STEP_STORE => CleanStep::Store {
+                replaced_bytes: reader.u64()?,
+                frontier: reader.option(read_frontier)?,
+                is_copy: reader.bool()?,
+                segment: Box::new(RemoteSegment::decode(reader.bytes(ENTRY_BYTES_MAX)?)?),
+            },
+            STEP_RESTORE => CleanStep::Restore,
             step => return Err(reader.unknown_kind(step)),
         };
         Ok(Clean { time, generation, step })

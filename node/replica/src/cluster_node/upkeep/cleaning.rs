@@ -17,6 +17,7 @@ impl ClusterNode {
             sleep(limits::CLEANER_INTERVAL).await;
         }
         loop {
+            let uploaded_bytes = self.metrics().object_store.segment_bytes.get();
             for replica in self.registry.all() {
                 tokio::task::consume_budget().await;
                 if let Some(partition) = replica.partition().filter(|it| it.leads())
@@ -27,6 +28,10 @@ impl ClusterNode {
                 }
             }
             match kind {
+                // There may be more, and nothing else takes it off the disk.
+                PassKind::Seal
+                    if self.metrics().object_store.segment_bytes.get()
+                        >= uploaded_bytes + limits::REMOTE_SEGMENT_BYTES_MIN => {}
                 PassKind::Seal => {
                     _ = timeout(self.upkeep_pause(), self.upkeep.seal_now.notified()).await
                 }
@@ -44,7 +49,10 @@ impl ClusterNode {
         partition.repair_for_snapshot().await;
         // In both tasks, because a partition may be in a pass whenever the other one looks.
         if self.liveness.clock_is_trusted() {
-            partition.expire_blocks(policy.config.retention_in_force()).await?;
+            partition.expire_blocks(&policy).await?;
+        }
+        if kind == PassKind::Seal && policy.uploads {
+            partition.adopt_blocks().await?;
         }
         if !partition.needs_pass(kind, &policy).await? {
             return Ok(());
@@ -55,11 +63,26 @@ impl ClusterNode {
         partition.clean(kind, &policy).await
     }
 
+    /// Whether passes are about to upload much of the log, which a base would upload again.
+    pub(in crate::cluster_node) async fn is_sealing_backlog(&self, partition: &Partition) -> bool {
+        let policy = self.clean_policy(&self.metadata(), partition).filter(|it| it.uploads);
+        let Some(policy) = policy else { return false };
+        let bytes = policy.config.checkpoint_list.bytes.max(limits::REMOTE_SEGMENT_BYTES);
+        partition.view().unsealed_bytes() / limits::CHECKPOINTS_UPLOADED_AT_ONCE > bytes
+            && partition.needs_pass(PassKind::Seal, &policy).await.unwrap_or(false)
+    }
+
     /// `None` if the partition has nothing to do with the cleaner.
     fn clean_policy(&self, metadata: &MetadataState, partition: &Partition) -> Option<CleanPolicy> {
         let topic = metadata.topics().get(&partition.topic)?;
         let (config, sealed) = (&topic.config, partition.view().sealed);
-        let is_cleaned = config.compacts() || config.has_proofs() || sealed.is_some();
+        let has_blocks = sealed.as_ref().is_some_and(|it| !it.offsets.is_empty());
+        // Local blocks take the place of the log, so they go to the store only on request.
+        let stays_local = config.compacts() || config.has_proofs() || has_blocks;
+        let uploads = sealed.as_ref().is_some_and(|sealed| sealed.remote.is_some())
+            || (metadata.settings().object_store().is_some()
+                && (config.is_tiered() || !stays_local));
+        let is_cleaned = stays_local || uploads || sealed.is_some();
         if !is_cleaned || !topic.partitions.contains(&partition.group()) {
             return None;
         }
@@ -77,6 +100,9 @@ impl ClusterNode {
             config: config.clone(),
             compaction,
             erasure_id_due: due.map_or(0, |(id, _)| *id),
+            uploads,
+            local_retention: config.local_retention(metadata.settings()),
+            backup_interval_ms: metadata.settings().backup_interval_ms(),
         })
     }
 }

@@ -65,7 +65,7 @@ impl ClusterNode {
             _ => topic.is_none() && replica.group >= first,
         });
         let partitions = replicas.iter().filter_map(|it| self.registry.partition(it.group));
-        let bytes_total = partitions.map(|partition| partition.view().bytes_kept).sum();
+        let bytes_total = partitions.map(|partition| partition.view().local_bytes()).sum();
         self.update_scrub(&topic, |it| *it = v1::Scrub { bytes_total, ..v1::Scrub::default() });
         for replica in replicas {
             if topic.is_none() {

@@ -4,9 +4,11 @@
 //! records, so a reader takes what it finds.
 //!
 //! - `read`: batches and stamps, for all reads; `pages`: the blocks of a snapshot.
+//! - `remote`: the blocks in the object store.
 
 mod pages;
 mod read;
+mod remote;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +16,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use node_core::blocks::{Block, BlockIndex};
+use node_core::blocks::{Block, BlockIndex, Placed, RemoteSegment};
 use node_core::ids::GroupId;
 use node_core::partition::{CleanStep, Sealed};
 use parking_lot::Mutex;
@@ -24,6 +26,7 @@ pub(super) use self::pages::BlockPages;
 pub(super) use self::read::records_of;
 use super::index::IndexError;
 use super::{BatchReadError, BatchReader, Partition};
+use crate::archive::Access;
 use node_storage::keys::{self, BlockTable};
 use node_storage::{Engine, ScanLimit, Space, StorageError, WriteBatch, row};
 
@@ -67,8 +70,15 @@ impl BlockStore {
                 table.delete(offsets.start..offsets.end.min(end_before), rows);
                 put(*table, block, rows);
             }
+            CleanStep::Store { segment, .. } => {
+                table.delete(segment.offsets.start..segment.offsets.end.min(end_before), rows);
+                put_segment(*table, segment, rows);
+            }
             CleanStep::Drop { end, .. } => table.delete(0..*end, rows),
-            CleanStep::Checkpoint | CleanStep::Erase { .. } | CleanStep::Finish { .. } => return,
+            CleanStep::Checkpoint
+            | CleanStep::Erase { .. }
+            | CleanStep::Finish { .. }
+            | CleanStep::Restore => return,
         }
         *generation = index;
     }
@@ -83,32 +93,37 @@ impl BlockStore {
         self.stored.fetch_max(index, Ordering::Release);
     }
 
-    /// The index of the block that covers `offset`. Blocks on the disk.
-    pub(super) fn index_at(&self, offset: u64) -> Result<BlockIndex, BatchReadError> {
+    /// The block's index or the segment that covers `offset`. Blocks on the disk.
+    pub(super) fn placed_at(&self, offset: u64) -> Result<Placed<BlockIndex>, BatchReadError> {
         let read = || {
             let range = self.table().indexes_from(offset);
             let found = self.engine.scan(Space::State, &range, ScanLimit::items(1))?.pop();
-            let decode = |body| BlockIndex::decode(body).map_err(row::damaged);
+            let decode = |body| Placed::decode(body).map_err(row::damaged);
             found.map(|(key, value)| row::open(&key, value).and_then(decode)).transpose()
         };
-        let index = read().map_err(IndexError::from)?.filter(|it| it.offsets.contains(&offset));
-        index.ok_or(BatchReadError::Record { offset, reason: "no block has it" })
+        let placed = read().map_err(IndexError::from)?.filter(|it| it.offsets().contains(&offset));
+        placed.ok_or(BatchReadError::Record { offset, reason: "no block has it" })
     }
 
-    /// The block at `offset`, or only its index if the data is damaged. Blocks on the disk.
-    fn block_at(&self, offset: u64) -> Result<Result<Block, BlockIndex>, BatchReadError> {
-        let mut index = self.index_at(offset)?;
+    /// What covers `offset`, or only a block's index if its data is damaged. Blocks on the disk.
+    fn block_at(&self, offset: u64) -> Result<Result<Placed<Block>, BlockIndex>, BatchReadError> {
+        let mut placed = self.placed_at(offset)?;
         loop {
+            let index = match placed {
+                Placed::Local(index) => index,
+                Placed::Remote(segment) => return Ok(Ok(Placed::Remote(segment))),
+            };
             let data = match self.engine.get(Space::Log, &self.table().data(index.offsets.end - 1))
             {
                 Err(StorageError::Damaged { .. }) => None,
                 read => read.map_err(IndexError::from)?,
             };
             if let Some(block) = data.and_then(|data| Block::new(index.clone(), data)) {
-                return Ok(Ok(block));
+                return Ok(Ok(Placed::Local(block)));
             }
             // Otherwise the block was replaced between the two reads.
-            if std::mem::replace(&mut index, self.index_at(offset)?) == index {
+            placed = self.placed_at(offset)?;
+            if matches!(&placed, Placed::Local(again) if *again == index) {
                 return Ok(Err(index));
             }
         }
@@ -146,10 +161,17 @@ impl BatchReader {
     }
 
     /// Reads the block that covers `offset`, from another replica if it is damaged here.
-    pub(super) async fn block_at(&self, offset: u64) -> Result<Block, BatchReadError> {
+    pub(super) async fn block_at(
+        &self,
+        offset: u64,
+        access: Access,
+    ) -> Result<Block, BatchReadError> {
         let generation = self.shared.view.borrow().sealed.as_ref().map_or(0, |it| it.generation);
         match self.with_blocks(move |store| store.block_at(offset)).await? {
-            Ok(block) => Ok(block),
+            Ok(Placed::Local(block)) => Ok(block),
+            Ok(Placed::Remote(segment)) => {
+                Box::pin(self.fetch_block(&segment, offset, access)).await
+            }
             Err(index) => Box::pin(self.repair(index, generation)).await,
         }
     }
@@ -184,13 +206,16 @@ impl BatchReader {
 impl Partition {
     /// The data of a block, for a replica that repairs its own. Blocks on the disk.
     pub fn local_block(&self, offset: u64) -> Option<Bytes> {
-        Some(self.shared.blocks.block_at(offset).ok()?.ok()?.data)
+        match self.shared.blocks.block_at(offset).ok()?.ok()? {
+            Placed::Local(block) => Some(block.data),
+            Placed::Remote(_) => None,
+        }
     }
 
     /// Repairs the block at which the sending of a snapshot has failed.
     pub(crate) async fn repair_for_snapshot(&self) {
         let Some(offset) = self.shared.blocks.needs_repair.lock().take() else { return };
-        if let Err(error) = self.reader.block_at(offset).await {
+        if let Err(error) = self.reader.block_at(offset, Access::Point).await {
             tracing::warn!(group = %self.group(), %error, "a snapshot can't be sent");
         }
     }
@@ -200,4 +225,8 @@ fn put(table: BlockTable, block: &Block, rows: &mut WriteBatch) {
     let last = block.index.offsets.end - 1;
     row::put(rows, table.index(last), &block.index.encode());
     rows.put(Space::Log, table.data(last), block.data.clone());
+}
+
+fn put_segment(table: BlockTable, segment: &RemoteSegment, rows: &mut WriteBatch) {
+    row::put(rows, table.index(segment.offsets.end - 1), &segment.encode());
 }

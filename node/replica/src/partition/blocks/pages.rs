@@ -8,12 +8,11 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use node_core::blocks::Block;
-use node_core::codec::{DecodeError, Reader, Writer};
+use node_core::blocks::{BlockCursor, Placed};
 use node_core::partition::Sealed;
 use node_core::zoo::{self, Bug};
 
-use super::{BlockStore, put};
+use super::{BlockStore, put, put_segment};
 use crate::partition::machine::invalid_data;
 use crate::partition::pages::KeyPages;
 use crate::partition::{Partition, PartitionShared};
@@ -22,30 +21,18 @@ use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 use node_storage::{Space, WriteBatch, keys, row};
 
-/// Begins a cursor and a page of blocks. Those of keys begin with 1.
-const VERSION: u8 = 2;
-
 pub(crate) struct BlockPages {
     pub(in crate::partition) shared: Arc<PartitionShared>,
     pub(in crate::partition) keys: KeyPages,
 }
 
-/// The next block of a transfer. A page is its cursor, followed by blocks.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Cursor {
-    generation: u64,
-    offset: u64,
-    /// The size of the blocks before it.
-    bytes: u64,
-}
-
 impl SnapshotPages for BlockPages {
     fn read(&self, snapshot: Bytes, cursor: Bytes, rows_max: usize) -> io::Result<Page> {
         let (checkpoint, sealed) = Sealed::split(snapshot).map_err(invalid_data)?;
-        let Some(sealed) = sealed.filter(|_| cursor.first() == Some(&VERSION)) else {
+        let Some(sealed) = sealed.filter(|_| BlockCursor::begins(&cursor)) else {
             return self.keys.read(checkpoint, cursor, rows_max);
         };
-        let (cursor, _) = Cursor::decode(cursor).map_err(invalid_data)?;
+        let (cursor, _) = BlockCursor::decode(cursor).map_err(invalid_data)?;
         let (store, mut offset, mut page) = (&self.shared.blocks, cursor.offset, cursor.writer());
         while offset < sealed.offsets.end && page.len() < limits::SCANNED_BYTES_AT_ONCE {
             let Ok(block) = store.block_at(offset).map_err(io::Error::other)? else {
@@ -53,7 +40,7 @@ impl SnapshotPages for BlockPages {
                 return Err(io::Error::other("a block is damaged"));
             };
             block.write(&mut page);
-            offset = block.index.offsets.end;
+            (offset, _) = block.extent();
         }
         // AFTER the reads: apply notes a generation before the store has it.
         if store.applied.lock().1 != cursor.generation {
@@ -72,16 +59,16 @@ impl SnapshotPages for BlockPages {
         let mut cursor = known.unwrap_or_else(|| {
             table.delete(0..u64::MAX, &mut rows);
             let offset = if zoo::is(Bug::VoterWithoutBlocks) { offsets.end } else { offsets.start };
-            Cursor { generation, offset, bytes: 0 }
+            BlockCursor { generation, offset, bytes: 0 }
         });
-        if let Some(page) = page.take_if(|page| page.first() == Some(&VERSION)) {
-            let (from, mut blocks) = Cursor::decode(page).map_err(invalid_data)?;
-            let is_next = from == cursor;
-            while is_next && blocks.remaining() > 0 {
-                let block = Block::read(&mut blocks).map_err(invalid_data)?;
-                put(table, &block, &mut rows);
-                cursor.offset = block.index.offsets.end;
-                cursor.bytes += block.index.bytes();
+        if let Some(page) = page.take_if(|page| BlockCursor::begins(page)) {
+            let (from, blocks) = BlockCursor::decode(page).map_err(invalid_data)?;
+            for block in if from == cursor { &blocks[..] } else { &[] } {
+                match block {
+                    Placed::Local(block) => put(table, block, &mut rows),
+                    Placed::Remote(segment) => put_segment(table, segment, &mut rows),
+                }
+                cursor.advance(block);
             }
         }
         let encoded = cursor.writer().finish_with_checksum();
@@ -119,9 +106,9 @@ impl BlockStore {
         rows.delete(Space::State, keys::block_cursor(self.table().group));
     }
 
-    fn cursor(&self) -> io::Result<Option<Cursor>> {
+    fn cursor(&self) -> io::Result<Option<BlockCursor>> {
         let body = row::get(&*self.engine, &keys::block_cursor(self.table().group));
-        let decoded = body.map_err(io::Error::other)?.map(Cursor::decode).transpose();
+        let decoded = body.map_err(io::Error::other)?.map(BlockCursor::decode).transpose();
         Ok(decoded.map_err(invalid_data)?.map(|(cursor, _)| cursor))
     }
 }
@@ -138,23 +125,5 @@ impl Partition {
             self.shared.blocks.delete_unused(&mut rows);
         }
         self.raft.log().write_unsynced(rows).await
-    }
-}
-
-impl Cursor {
-    fn writer(self) -> Writer {
-        let mut writer = Writer::default();
-        writer.u8(VERSION);
-        [self.generation, self.offset, self.bytes].into_iter().for_each(|it| writer.u64(it));
-        writer
-    }
-
-    /// Also returns what follows the cursor.
-    fn decode(bytes: Bytes) -> Result<(Cursor, Reader), DecodeError> {
-        let mut reader = Reader::with_checksum("page of blocks", VERSION, bytes)?;
-        Ok((
-            Cursor { generation: reader.u64()?, offset: reader.u64()?, bytes: reader.u64()? },
-            reader,
-        ))
     }
 }

@@ -4,48 +4,51 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use node_core::blocks::{Block, RecordFacts, Stamp};
+use node_core::blocks::{Block, BlockIndex, Placed, RecordFacts, Stamp};
 use node_core::partition::ErasedKeys;
 use quipu_batch::{BatchError, BatchHeader, OffsetRecord, sparse};
 
 use super::BlockStore;
+use super::remote::block_index;
+use crate::archive::Access;
 use crate::partition::read::BatchRun;
 use crate::partition::{BatchReadError, BatchReader, scan};
 use node_runtime::env::WorkClass;
 use node_runtime::limits;
 
-impl BlockStore {
+impl BatchReader {
     /// The first record in `offsets` whose stamp satisfies the monotonic `reached`.
-    pub(in crate::partition) fn first_where(
+    pub(in crate::partition) async fn first_sealed_where(
         &self,
         offsets: Range<u64>,
-        reached: impl Fn(Stamp) -> bool,
+        reached: impl Fn(Stamp) -> bool + Copy + Send + 'static,
     ) -> Result<Option<RecordFacts>, BatchReadError> {
-        let (Range { start: mut low, end: mut high }, mut found) = (offsets, None);
-        // Many searches end at their start.
-        let mut middle = low;
-        while low < high {
-            let mut index = self.index_at(middle)?;
-            let start = index.offsets.start.max(low);
-            while index.records_from(start).is_empty() && index.offsets.end < high {
-                index = self.index_at(index.offsets.end)?;
+        let mut start = offsets.start;
+        while start < offsets.end {
+            let rest = start..offsets.end;
+            let found = self.with_blocks(move |store| store.first_ending_where(rest, reached));
+            let Some(placed) = found.await? else { break };
+            let first = |index: &BlockIndex| {
+                let records = index.records_from(start);
+                records.get(records.partition_point(|record| !reached(record.stamp))).copied()
+            };
+            let record = match &placed {
+                Placed::Local(index) => first(index),
+                Placed::Remote(segment) => {
+                    let index = self.fetch_index(segment).await?;
+                    let mut numbers = index.number_at(start)..index.block_count();
+                    let search = move |number| block_index(&index, number).map(|it| first(&it));
+                    numbers.find_map(|number| search(number).transpose()).transpose()?
+                }
+            };
+            if record.is_some() {
+                return Ok(record.filter(|record| record.offset < offsets.end));
             }
-            let records = index.records_from(start);
-            let records = &records[..records.partition_point(|record| record.offset < high)];
-            let before = records.partition_point(|record| !reached(record.stamp));
-            found = records.get(before).copied().or(found);
-            match before {
-                0 => high = start,
-                _ if before == records.len() => low = index.offsets.end,
-                _ => break,
-            }
-            middle = low.midpoint(high);
+            start = placed.offsets().end;
         }
-        Ok(found)
+        Ok(None)
     }
-}
 
-impl BatchReader {
     /// The stamp of the record at `offset`, or of the next one if it was removed.
     pub(in crate::partition) async fn stamp_at(
         &self,
@@ -53,8 +56,7 @@ impl BatchReader {
     ) -> Result<Option<Stamp>, BatchReadError> {
         let end = self.shared.view.borrow().sealed_end();
         if offset < end {
-            let next = self.with_blocks(move |store| store.first_where(offset..end, |_| true));
-            if let Some(record) = next.await? {
+            if let Some(record) = self.first_sealed_where(offset..end, |_| true).await? {
                 return Ok(Some(record.stamp));
             }
         }
@@ -70,8 +72,9 @@ impl BatchReader {
     ) -> Result<BatchRun, BatchReadError> {
         let mut run = BatchRun { next_offset: start, is_validated: true, ..BatchRun::default() };
         let (mut out, mut has_record) = (BytesMut::new(), false);
+        let access = if end - start > 1 && bytes_max > 1 { Access::Scan } else { Access::Point };
         'blocks: while run.next_offset < end && (out.len() < bytes_max || !has_record) {
-            let block = self.block_at(run.next_offset).await?;
+            let block = self.block_at(run.next_offset, access).await?;
             run.is_validated &= block.index.is_validated;
             let first = block.index.records_from(start).first().map(|record| record.offset);
             for batch in quipu_batch::split(block.batches()) {
@@ -93,6 +96,33 @@ impl BatchReader {
             }
         }
         Ok(BatchRun { bytes: out.freeze(), ..run })
+    }
+}
+
+impl BlockStore {
+    /// The first block or segment in `offsets` whose last stamp satisfies the monotonic `reached`.
+    fn first_ending_where(
+        &self,
+        offsets: Range<u64>,
+        reached: impl Fn(Stamp) -> bool,
+    ) -> Result<Option<Placed<BlockIndex>>, BatchReadError> {
+        let (Range { start: mut low, end: mut high }, mut found) = (offsets, None);
+        // Many searches end at their start.
+        let mut middle = low;
+        while low < high {
+            let mut placed = self.placed_at(middle)?;
+            let start = placed.offsets().start;
+            while placed.stamp_last().is_none() && placed.offsets().end < high {
+                placed = self.placed_at(placed.offsets().end)?;
+            }
+            match placed.stamp_last().map(&reached) {
+                Some(false) => low = placed.offsets().end,
+                Some(true) => (high, found) = (start, Some(placed)),
+                None => high = start,
+            }
+            middle = low.midpoint(high);
+        }
+        Ok(found)
     }
 }
 

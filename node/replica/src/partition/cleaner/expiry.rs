@@ -2,18 +2,19 @@
 //! and purges the entries that are sealed.
 
 use node_core::partition::retention::Retention;
-use node_core::partition::{AdvanceStart, CleanStep};
+use node_core::partition::{AdvanceStart, CheckpointSummary, CleanStep};
 use node_core::zoo::{self, Bug};
 use tokio::time::Instant;
 
-use super::CleanError;
+use super::{CleanError, CleanPolicy};
 use crate::partition::blocks::BlockStore;
 use crate::partition::{BatchReadError, Partition};
 use node_runtime::limits;
 
 impl Partition {
     /// Does nothing while a pass runs.
-    pub async fn expire_blocks(&self, retention: Retention) -> Result<(), CleanError> {
+    pub async fn expire_blocks(&self, policy: &CleanPolicy) -> Result<(), CleanError> {
+        let retention = policy.config.retention_in_force();
         let Ok(mut begun) = self.cleaner.begun.try_lock() else { return Ok(()) };
         let view = self.view();
         let Some(sealed) = view.sealed.filter(|_| !view.awaits_entries) else { return Ok(()) };
@@ -28,12 +29,13 @@ impl Partition {
                     if end == offsets.end {
                         return Ok((end.max(log_start), bytes));
                     }
-                    let index = store.index_at(end)?;
-                    let is_old = index.records.last().map(|last| last.stamp.time_ms) < old_ms;
-                    if !is_old && index.offsets.end > log_start && bytes + index.bytes() > excess {
+                    let placed = store.placed_at(end)?;
+                    let is_old = placed.stamp_last().map(|last| last.time_ms) < old_ms;
+                    let next = (placed.offsets().end, bytes + placed.bytes());
+                    if !is_old && next.0 > log_start && next.1 > excess {
                         break;
                     }
-                    (end, bytes) = (index.offsets.end, bytes + index.bytes());
+                    (end, bytes) = next;
                 }
                 Ok((end, bytes))
             };
@@ -46,18 +48,33 @@ impl Partition {
                 waiting.for_each(|begun| begun.generation = generation);
             }
         }
-        self.purge_sealed().await
+        self.purge_sealed(policy.local_retention).await
     }
 
-    /// Purges the log up to the last checkpoint whose records are all sealed.
-    pub(super) async fn purge_sealed(&self) -> Result<(), CleanError> {
+    /// Purges the log up to the last checkpoint whose records are all sealed. The entries of remote
+    /// segments stay for their `local` retention, or until the disk runs low.
+    pub(super) async fn purge_sealed(&self, local: Retention) -> Result<(), CleanError> {
         let view = self.view();
-        let lacks_pointers = view.sealed.as_ref().is_some_and(|sealed| sealed.lacks_pointers);
-        let end = if zoo::is(Bug::PurgeBeforeSealed) { u64::MAX } else { view.sealed_end() };
-        let sealed = view.checkpoints.iter().take_while(|it| it.next_offset <= end);
+        let Some(sealed) = &view.sealed else { return Ok(()) };
+        let lacks_pointers = sealed.lacks_pointers;
+        let end = if zoo::is(Bug::PurgeBeforeSealed) { u64::MAX } else { sealed.offsets.end };
+        let old_ms = local.ms.map(|ms| self.context.clock.now_ms().saturating_sub(ms));
+        let needs_space =
+            self.config.borrow().is_tiered() && self.context.linearizer.liveness.any_disk_low();
+        let is_spare = |it: &&CheckpointSummary| {
+            it.next_offset <= view.sealed_end().max(view.log_start)
+                || !view.is_remote()
+                || needs_space
+                || Some(it.time.ms()) <= old_ms
+                || local.bytes.is_some_and(|bytes| view.bytes_total - it.bytes_total >= bytes)
+        };
+        let sealed =
+            view.checkpoints.iter().take_while(|it| it.next_offset <= end).take_while(is_spare);
         let indexes =
             sealed.filter(|it| it.next_offset > view.stored_from).map(|it| it.position.index);
-        let last = indexes.take_while(|index| *index <= self.replicated_index()).last();
+        let (replicated, purgeable_end) = (self.replicated_index(), self.purgeable_end());
+        let last =
+            indexes.take_while(|index| *index <= replicated && *index < purgeable_end).last();
         if let Some(checkpoint_index) =
             last.filter(|_| !(lacks_pointers && self.config().keys_indexed))
         {

@@ -3,7 +3,7 @@
 //!
 //! - `schedule`: whether a pass is due; `pass`: its steps; `key_map`: each key's newest offset.
 //! - `rewriter`: decides for each record, and builds the blocks; `expiry`: retention of blocks.
-//! - `pacer`: the pauses of a pass while clients append.
+//! - `pacer`: the pauses of a pass while clients append; `upload`: remote segments.
 
 mod expiry;
 mod key_map;
@@ -11,13 +11,16 @@ mod pacer;
 mod pass;
 mod rewriter;
 mod schedule;
+mod upload;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use node_core::ids::{NodeUuid, TopicId};
+use node_core::partition::retention::Retention;
 use node_core::partition::{CheckpointSummary, Clean, CleanStep, KeyDigest};
 use node_core::topic_config::{Compaction, TopicConfig};
+use node_objects::StoreError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -32,6 +35,11 @@ pub struct CleanPolicy {
     pub compaction: Option<Compaction>,
     /// The last erasure that should wait no longer.
     pub erasure_id_due: u64,
+    /// New blocks go to the object store.
+    pub uploads: bool,
+    /// Of the entries that the object store has too.
+    pub local_retention: Retention,
+    pub backup_interval_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +59,10 @@ pub enum CleanError {
     Batch(#[from] BatchReadError),
     #[error(transparent)]
     Raft(#[from] RaftGroupError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("the backup does not have the newest entries yet")]
+    Backup,
     #[error("the leader or the blocks have changed")]
     Overtaken,
     #[error("a replica is being copied")]
@@ -100,12 +112,25 @@ impl Partition {
         let began = Instant::now();
         let result = Box::pin(pass::run(self, kind, policy, &mut begun)).await;
         let pause = match result {
-            Err(CleanError::Batch(_) | CleanError::NoSpace) => limits::CLEANER_RETRY_FACTOR,
+            Err(CleanError::Batch(_) | CleanError::NoSpace | CleanError::Store(_)) => {
+                limits::CLEANER_RETRY_FACTOR
+            }
             _ => 0,
         };
         let again = Instant::now() + began.elapsed() * pause;
         *self.cleaner.failure.lock() = result.clone().err().map(|error| Box::new((error, again)));
         result.inspect(|()| _ = self.context.metrics.cleaner_passes.inc())
+    }
+
+    /// Keeps the blocks as they are until the result is dropped.
+    pub(crate) async fn pause_cleaner(&self) -> impl Drop + Send {
+        self.cleaner.begun.lock().await
+    }
+
+    /// The entries below may be purged. A gap in the backup is better than a full disk.
+    pub(super) fn purgeable_end(&self) -> u64 {
+        let is_disk_low = self.context.linearizer.liveness.any_disk_low();
+        if is_disk_low { u64::MAX } else { self.context.archive.purgeable_end(self.group()) }
     }
 
     /// Why the last pass of this leader has failed.

@@ -1,10 +1,15 @@
 //! One pass of the cleaner: makes a checkpoint, maps the new keys, rewrites the blocks, seals the
 //! log up to a checkpoint, and purges it there.
+//!
+//! A pass that only seals into the object store purges nothing: the entries stay as the local copy.
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use node_core::blocks::{BlockIndex, Placed};
+use node_core::partition::retention::Retention;
 use node_core::partition::{CleanStep, PassResult, Sealed};
 use node_core::zoo::{self, Bug};
 use tokio::time::{Instant, sleep};
@@ -12,7 +17,9 @@ use tokio::time::{Instant, sleep};
 use super::key_map::KeyMap;
 use super::pacer::Pacer;
 use super::rewriter::Rewriter;
+use super::upload::Upload;
 use super::{Begun, CleanError, CleanPolicy, PassKind};
+use crate::archive::Access;
 use crate::partition::back_pointers::BackPointers;
 use crate::partition::{BatchReadError, BatchReader, Partition, ReadError};
 use node_runtime::admission::{Permit, Work};
@@ -27,6 +34,10 @@ struct Pass {
     /// An erasure or a proof may wait for it, so it does not yield to appends.
     is_urgent: bool,
     pacer: Pacer,
+    kind: PassKind,
+    /// The blocks of the next segment, if they go to the object store.
+    upload: Option<Upload>,
+    local_retention: Retention,
 }
 
 pub(super) async fn run(
@@ -36,11 +47,24 @@ pub(super) async fn run(
     begun: &mut Option<Box<Begun>>,
 ) -> Result<(), CleanError> {
     let term = partition.raft.summary().term;
-    let Begun { mut checkpoint, generation, erasure_id } = begin(partition, begun).await?;
+    if policy.uploads {
+        partition.context.archive.check_up()?;
+    }
+    let is_copy = policy.uploads && kind == PassKind::Seal;
+    let found = begin(partition, begun).await?;
+    if !is_copy {
+        await_backup(partition, policy, found)
+            .await
+            .inspect_err(|_| *begun = Some(Box::new(found)))?;
+    }
+    let Begun { mut checkpoint, generation, erasure_id } = found;
     let view = partition.view();
     let sealed = view.sealed.clone().unwrap_or_default();
     let was_full = kind == PassKind::Full;
-    if sealed.generation != generation || (!was_full && policy.outdates(&sealed)) {
+    if sealed.generation != generation
+        || (view.is_remote() && !policy.uploads)
+        || (!was_full && policy.outdates(&sealed))
+    {
         return Err(CleanError::Overtaken);
     }
     let unindexed = view.keys_end..checkpoint.next_offset;
@@ -48,12 +72,21 @@ pub(super) async fn run(
         return Err(ReadError::KeyIndexBehind { offsets: unindexed }.into());
     }
     let reader = BatchReader { disk: WorkClass::Upkeep, ..partition.reader.clone() };
-    let is_urgent = policy.compaction.is_none()
-        || policy.config.has_proofs()
-        || erasure_id > sealed.last_pass.erased_id_last;
+    let is_erasing = erasure_id > sealed.last_pass.erased_id_last || sealed.erased.has_inherited();
+    let is_urgent =
+        policy.compaction.is_none() || policy.config.has_proofs() || is_erasing || is_copy;
     let pacer = Pacer::new(partition.context.metrics.append.bytes.get());
-    let mut pass =
-        Pass { partition: partition.clone(), reader, term, generation, is_urgent, pacer };
+    let mut pass = Pass {
+        partition: partition.clone(),
+        reader,
+        term,
+        generation,
+        is_urgent,
+        pacer,
+        kind,
+        upload: policy.uploads.then(Upload::default),
+        local_retention: policy.local_retention,
+    };
     let mut result = PassResult { was_full, has_pointers: false, ..sealed.last_pass };
     let compaction = policy.compaction.filter(|_| was_full);
     let start = result.compacted_end.max(sealed.log_start);
@@ -66,12 +99,22 @@ pub(super) async fn run(
         // Records that this pass does not compact stay in the log, unless an erasure needs them.
         let needed = map.offsets.end.max(sealed.offsets.end);
         let enough = view.checkpoints.iter().find(|it| it.next_offset >= needed);
-        let is_erasing = erasure_id > result.erased_id_last;
         checkpoint = *enough
             .filter(|it| !is_erasing && it.next_offset < checkpoint.next_offset)
             .unwrap_or(&checkpoint);
-    } else {
-        pass.check_space(view.bytes_kept - sealed.bytes)?;
+    } else if is_copy {
+        let bytes = limits::CHECKPOINTS_UPLOADED_AT_ONCE
+            * limits::REMOTE_SEGMENT_BYTES
+                .max(policy.config.checkpoint_list.bytes.min(u64::from(u32::MAX)));
+        let enough = view.bytes_total - view.unsealed_bytes() + bytes;
+        let near = view
+            .checkpoints
+            .iter()
+            .find(|it| it.bytes_total >= enough && it.next_offset > sealed.offsets.end);
+        checkpoint =
+            *near.filter(|it| it.next_offset < checkpoint.next_offset).unwrap_or(&checkpoint);
+    } else if !policy.uploads {
+        pass.check_space(view.unsealed_bytes())?;
     }
     if was_full {
         (result.compacted_bytes, result.tombstone_ms) = (0, None);
@@ -83,6 +126,9 @@ pub(super) async fn run(
     let rewriter =
         Rewriter::new(sealed.clone(), policy, map, result, partition.context.clock.now_ms());
     let result = pass.rewrite(Box::new(rewriter), &sealed, checkpoint.next_offset).await?;
+    if is_copy {
+        return partition.merge_segments(policy.config.retention_in_force()).await;
+    }
     let checkpoint_index = checkpoint.position.index;
     pass.wait_for_followers(checkpoint_index).await;
     pass.propose(CleanStep::Finish { checkpoint_index, result }).await?;
@@ -119,6 +165,32 @@ async fn begin(partition: &Partition, kept: &mut Option<Box<Begun>>) -> Result<B
     let stable = partition.wait_until_stable(begun.checkpoint.next_offset, until).await;
     stable.inspect_err(|_| *kept = Some(Box::new(begun)))?;
     Ok(begun)
+}
+
+/// Fails unless the backup has the entries that the pass will purge. Most passes wait for the next
+/// regular round, with their checkpoint kept.
+async fn await_backup(
+    partition: &Partition,
+    policy: &CleanPolicy,
+    begun: Begun,
+) -> Result<(), CleanError> {
+    let (archive, index) = (&partition.context.archive, begun.checkpoint.position.index);
+    let sealed = partition.view().sealed.unwrap_or_default();
+    let is_erasing = begun.erasure_id > sealed.last_pass.erased_id_last;
+    let is_awaited = partition.cleaner.wanted_end.load(Ordering::Relaxed) > sealed.offsets.end;
+    // The next upload of a partition would void the kept checkpoint.
+    if is_erasing || is_awaited || policy.uploads {
+        archive
+            .hurry(partition.group(), index, Instant::now() + limits::BACKUP_AWAITED_BY_PASS)
+            .await;
+    }
+    // A restore must know of an erasure, however full the disk is.
+    let end = if is_erasing {
+        archive.purgeable_end(partition.group())
+    } else {
+        partition.purgeable_end()
+    };
+    (index < end).then_some(()).ok_or(CleanError::Backup)
 }
 
 impl Pass {
@@ -193,19 +265,23 @@ impl Pass {
         end: u64,
     ) -> Result<PassResult, CleanError> {
         while rewriter.offset < sealed.offsets.end {
-            let _permit = self.admit().await;
-            let block = self.reader.block_at(rewriter.offset).await?;
-            if block.index.offsets.start != rewriter.offset
-                || block.index.offsets.end > sealed.offsets.end
-            {
-                return Err(CleanError::Overtaken);
+            let placed = self.reader.placed_at(rewriter.offset).await?;
+            while rewriter.offset < placed.offsets().end {
+                let _permit = self.admit().await;
+                let block = self.reader.block_at(rewriter.offset, Access::Scan).await?;
+                if block.index.offsets.start != rewriter.offset
+                    || block.index.offsets.end > sealed.offsets.end
+                {
+                    return Err(CleanError::Overtaken);
+                }
+                rewriter =
+                    self.step(rewriter, move |it, pointers| it.add_block(&block, pointers)).await?;
             }
-            rewriter =
-                self.step(rewriter, move |it, pointers| it.add_block(&block, pointers)).await?;
+            rewriter = self.end_segment(rewriter, &placed).await?;
         }
         let mut offset = rewriter.map.skip_superseded(rewriter.offset.max(sealed.log_start));
         while offset < end {
-            let _permit = self.admit().await;
+            let permit = self.admit().await;
             let offsets = offset..end.min(offset + limits::CLEANER_STEP_RECORDS);
             let mut plan = self.reader.plan(offsets, self.read_limits().1).await?;
             // The rewriter leaves out erased keys itself.
@@ -233,9 +309,55 @@ impl Pass {
             };
             rewriter = self.step(rewriter, add).await?;
             offset = rewriter.map.skip_superseded(run.next_offset);
-            self.partition.purge_sealed().await?;
+            drop(permit);
+            let is_full = |it: &Upload| {
+                it.bytes >= limits::REMOTE_SEGMENT_BYTES
+                    && it.offsets().is_some_and(|it| it.end >= sealed.offsets.end)
+            };
+            if self.upload.as_ref().is_some_and(is_full) {
+                self.flush().await?;
+            }
+            self.partition.purge_sealed(self.local_retention).await?;
         }
-        Ok(self.step(rewriter, move |it, _| it.finish(end)).await?.result)
+        let result = self.step(rewriter, move |it, _| it.finish(end)).await?.result;
+        self.flush().await.map(|()| result)
+    }
+
+    /// Call it at the end of each existing block or segment. Keeps a segment that has not changed,
+    /// and otherwise uploads what has come together, unless that is little.
+    async fn end_segment(
+        &mut self,
+        mut rewriter: Box<Rewriter>,
+        placed: &Placed<BlockIndex>,
+    ) -> Result<Box<Rewriter>, CleanError> {
+        let Some(upload) = &self.upload else { return Ok(rewriter) };
+        if matches!(placed, Placed::Local(_)) && upload.bytes < limits::REMOTE_SEGMENT_BYTES {
+            return Ok(rewriter);
+        }
+        rewriter = self.step(rewriter, |it, _| it.end_block()).await?;
+        let is_kept =
+            !std::mem::take(&mut rewriter.has_changed) && matches!(placed, Placed::Remote(_));
+        match &mut self.upload {
+            Some(upload) if is_kept && upload.offsets() == Some(placed.offsets()) => {
+                *upload = Upload::default()
+            }
+            Some(upload) if upload.bytes >= limits::REMOTE_SEGMENT_BYTES_MIN => {
+                self.flush().await?
+            }
+            _ => {}
+        }
+        Ok(rewriter)
+    }
+
+    /// Uploads the blocks that have come together, and puts them in place.
+    async fn flush(&mut self) -> Result<(), CleanError> {
+        let Some(upload) = self.upload.as_mut().map(std::mem::take) else { return Ok(()) };
+        self.check_term()?;
+        let is_copy = self.kind == PassKind::Seal;
+        if let Some(step) = self.partition.upload(upload, self.generation, is_copy).await? {
+            self.generation = self.propose(step).await?;
+        }
+        Ok(())
     }
 
     /// Runs `work` on another thread, and proposes the blocks that it has completed.
@@ -255,8 +377,15 @@ impl Pass {
         };
         let mut rewriter = run_blocking(WorkClass::Upkeep, work).await?;
         for step in std::mem::take(&mut rewriter.steps) {
-            self.check_space(0)?;
-            self.generation = self.propose(step).await?;
+            match (&mut self.upload, step) {
+                (Some(upload), CleanStep::Replace { block, replaced_bytes, frontier }) => {
+                    upload.push(*block, replaced_bytes, frontier);
+                }
+                (_, step) => {
+                    self.check_space(0)?;
+                    self.generation = self.propose(step).await?;
+                }
+            }
         }
         Ok(rewriter)
     }

@@ -34,6 +34,10 @@ pub(super) struct Rewriter {
     /// To be proposed, in order.
     pub(super) steps: Vec<CleanStep>,
     pub(super) result: PassResult,
+    /// Set when an existing block differs from what stays of it.
+    pub(super) has_changed: bool,
+    /// The steps also have the blocks that stay, since a segment is replaced as a whole.
+    uploads: bool,
     now_ms: u64,
     /// Tombstones that were compacted before this time are removed.
     expired_ms: u64,
@@ -63,6 +67,8 @@ impl Rewriter {
             has_pointers: config.keys_indexed,
             // Retention drops whole blocks, and is as exact as it is without them.
             block_bytes: BLOCK_PLAIN_BYTES.min(checkpoint_bytes),
+            has_changed: false,
+            uploads: policy.uploads,
             sealed,
             map,
             steps: Vec::new(),
@@ -85,6 +91,7 @@ impl Rewriter {
         let is_unchanged = verdicts.iter().flatten().eq(&index.records)
             && index.has_pointers == self.has_pointers
             && index.has_tree() == self.frontier.is_some();
+        self.has_changed |= !is_unchanged;
         // A quarter of the usual size is worth merging with a neighbour.
         let size = self.quarters(index.plain_bytes, index.records.len());
         if let Some(built) = self.built_quarters()
@@ -95,6 +102,10 @@ impl Rewriter {
         if is_unchanged && size > 0 && self.building.is_none() {
             self.count(index);
             self.offset = index.offsets.end;
+            self.steps.extend(self.uploads.then(|| {
+                let (block, replaced_bytes) = (Box::new(block.clone()), index.bytes());
+                CleanStep::Replace { block, replaced_bytes, frontier: None }
+            }));
             return Ok(());
         }
         let tree = block.tree().map_err(|error| IndexError::from(row::damaged(error)))?;
@@ -211,7 +222,7 @@ impl Rewriter {
         })
     }
 
-    fn end_block(&mut self) -> Rewritten {
+    pub(super) fn end_block(&mut self) -> Rewritten {
         let Some((builder, replaced_bytes)) = self.building.take() else { return Ok(()) };
         let grows_tree = self.frontier.as_ref().is_some_and(|tree| tree.size() < self.offset);
         let finished = builder.finish(self.offset, grows_tree);
@@ -220,7 +231,7 @@ impl Rewriter {
         let frontier = frontier.filter(|_| grows_tree);
         self.frontier = frontier.clone().or(self.frontier.take());
         self.count(&block.index);
-        self.result.copied_bytes += block.index.bytes();
+        self.result.copied_bytes += if self.uploads { 0 } else { block.index.bytes() };
         self.steps.push(CleanStep::Replace { block: Box::new(block), replaced_bytes, frontier });
         Ok(())
     }

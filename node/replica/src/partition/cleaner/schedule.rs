@@ -29,7 +29,8 @@ impl Partition {
         }
         let must_erase = sealed.last_pass.erased_id_last
             < policy.erasure_id_due.min(view.erasure_id())
-            || sealed.erased.ends().len() >= limits::ERASED_KEYS_MAX;
+            || sealed.erased.has_inherited()
+            || sealed.erased.ends().count() >= limits::ERASED_KEYS_MAX;
         match policy.compaction {
             _ if is_outdated || must_erase => Ok(true),
             Some(compaction) => self.needs_compaction(&view, &sealed, compaction).await,
@@ -56,24 +57,28 @@ impl Partition {
         &self,
         view: &PartitionView,
         sealed: &Sealed,
-        CleanPolicy { config, compaction, .. }: &CleanPolicy,
+        policy: &CleanPolicy,
     ) -> Result<bool, BatchReadError> {
+        let CleanPolicy { config, compaction, uploads, .. } = policy;
         // A pass leaves its blocks in the log too. They stay there only if sealing what has come
         // since would cost about as much as it frees, and the next compaction purges them in time.
-        let log_bytes = view.bytes_kept - sealed.bytes;
+        let log_bytes = view.unsealed_bytes();
         let may_stay = compaction.is_some() && config.retention_in_force() == Retention::default();
         let last = sealed.last_pass;
-        if last.copied_bytes > 2 * log_bytes
-            || (last.copied_bytes > 0 && last.was_full && !may_stay)
+        if !uploads
+            && (last.copied_bytes > 2 * log_bytes
+                || (last.copied_bytes > 0 && last.was_full && !may_stay))
         {
             return Ok(true);
         }
         let start = sealed.offsets.end.max(view.log_start);
-        Ok(config.has_proofs()
+        let local_ms =
+            policy.local_retention.ms.map_or(u64::MAX, |ms| ms.max(policy.backup_interval_ms));
+        Ok((config.has_proofs() || *uploads)
             && start < view.stable_offset
             && (start < self.cleaner.wanted_end.load(Ordering::Relaxed)
                 || log_bytes >= config.checkpoint_list.bytes
-                || self.age_ms(start).await? >= config.checkpoint_list.ms))
+                || self.age_ms(start).await? >= config.checkpoint_list.ms.min(local_ms)))
     }
 
     async fn needs_compaction(

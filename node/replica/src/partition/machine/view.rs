@@ -40,7 +40,31 @@ pub struct PartitionView {
 impl PartitionView {
     /// The records below this offset are read from blocks.
     pub fn sealed_end(&self) -> u64 {
-        self.sealed.as_ref().map_or(0, |sealed| sealed.offsets.end)
+        self.sealed.as_ref().map_or(0, |sealed| {
+            let log_from = sealed.remote.map_or(u64::MAX, |it| it.log_from.max(self.stored_from));
+            sealed.offsets.end.min(log_from)
+        })
+    }
+
+    /// Whether the partition has remote segments.
+    pub fn is_remote(&self) -> bool {
+        self.sealed.as_ref().is_some_and(|sealed| sealed.remote.is_some())
+    }
+
+    /// What the replica has on its disk.
+    pub fn local_bytes(&self) -> u64 {
+        if self.is_remote() { self.log_bytes() } else { self.bytes_kept }
+    }
+
+    /// Payload bytes of the appends that are still in the log.
+    pub(crate) fn log_bytes(&self) -> u64 {
+        let start = self.checkpoints.first().filter(|it| it.next_offset == self.stored_from);
+        self.bytes_total - start.map_or(0, |checkpoint| checkpoint.bytes_total)
+    }
+
+    /// The part of [`bytes_kept`](Self::bytes_kept) that is in no block.
+    pub(crate) fn unsealed_bytes(&self) -> u64 {
+        self.bytes_kept - self.sealed.as_ref().map_or(0, |sealed| sealed.bytes)
     }
 
     /// The id of the last erasure that reads obey.

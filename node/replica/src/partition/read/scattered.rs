@@ -42,6 +42,9 @@ impl Partition {
         let Some(&offset) = offsets.front().filter(|_| batches.is_empty()) else {
             return Ok(batches);
         };
+        if self.shared.view.borrow().is_remote() {
+            Box::pin(self.reader.prefetch(offsets.iter().copied())).await;
+        }
         let run = self.reader.read_within(offset..offset + 1, 1, memory).await?;
         match run.bytes.len() {
             0 if memory.bytes() > 0 => Ok(batches),
@@ -84,9 +87,11 @@ impl Partition {
         tier: Tier<'_>,
         memory: &mut Reservation,
     ) -> Option<BatchRun> {
-        let is_cleaned = self.shared.view.borrow().sealed.as_ref().is_some_and(|sealed| {
-            offset < sealed.offsets.end || sealed.erased.ends().any(|end| offset < end)
-        });
+        let is_cleaned = {
+            let view = self.shared.view.borrow();
+            let mut erased = view.sealed.iter().flat_map(|sealed| sealed.erased.ends());
+            offset < view.sealed_end() || erased.any(|end| offset < end)
+        };
         if memory.is_busy() || is_cleaned {
             return None;
         }

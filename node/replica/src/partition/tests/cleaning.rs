@@ -42,7 +42,14 @@ impl Cleaned {
     }
 
     fn policy(&self, compaction: Option<Compaction>) -> CleanPolicy {
-        CleanPolicy { config: self.fixture.partition.config(), compaction, erasure_id_due: 0 }
+        CleanPolicy {
+            config: self.fixture.partition.config(),
+            compaction,
+            erasure_id_due: 0,
+            uploads: false,
+            local_retention: Retention::default(),
+            backup_interval_ms: 0,
+        }
     }
 
     fn set(&self, name: &str, value: &str) {
@@ -93,7 +100,7 @@ impl Cleaned {
         self.fixture.validates |= rng.u8(..10) == 0;
         match rng.u8(..24) {
             0 => self.fixture.trim(rng.u64(..=self.fixture.model.end() / 2)).await,
-            1 => partition.expire_blocks(Retention::default()).await.unwrap(),
+            1 => partition.expire_blocks(&self.policy(None)).await.unwrap(),
             2 => self.fixture.restart().await,
             3 => self.erase(rng.u64(..KEYS).to_string().into()).await,
             4 | 5 => self.compact(rng.u64(..3) * 150).await.unwrap(),
@@ -312,7 +319,9 @@ async fn a_pass_is_due_by_size_ratio_and_lag_and_retention_drops_its_blocks() {
     partition.clean(PassKind::Seal, &policy).await.unwrap();
     assert!(!partition.needs_pass(PassKind::Seal, &policy).await.unwrap());
     for (ms, log_start) in [(1, 0), (0, 7)] {
-        partition.expire_blocks(Retention { ms: Some(ms), bytes: None }).await.unwrap();
+        let mut policy = policy.clone();
+        policy.config.retention = Retention { ms: Some(ms), bytes: None };
+        partition.expire_blocks(&policy).await.unwrap();
         assert_eq!(partition.view().log_start, log_start);
     }
     assert_eq!(partition.view().bytes_kept, 0);

@@ -21,6 +21,7 @@ use uuid::Uuid;
 
 use super::model::Model;
 use super::*;
+use crate::archive::{Archive, ArchiveParts};
 use crate::liveness::{Liveness, LivenessParts};
 use crate::partition::Isolation;
 
@@ -107,6 +108,13 @@ impl Fixture {
         });
         let activity = liveness.watch_group(raft.clone());
         let context = Arc::new(PartitionContext {
+            archive: Archive::new(ArchiveParts {
+                cluster: node_core::ids::ClusterId(cluster_id),
+                metadata: watch::channel(Arc::default()).1,
+                network: host.clone(),
+                clock: host.clone(),
+                metrics: metrics.clone(),
+            }),
             admission: groups.shared.admission.clone(),
             clock: host.clone(),
             linearizer: Linearizer { cluster_id, peers, liveness, metrics: metrics.clone() },

@@ -1,0 +1,77 @@
+//! Arguments of `quipu backup` and `quipu restore`.
+
+use std::time::Duration;
+
+use quipu_query::position::Position;
+
+use super::values::duration;
+
+#[derive(Debug, clap::Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Give the cluster an object store, and begin its continuous backup there
+    Enable {
+        /// s3://BUCKET/FOLDER, gs://…, az://… or a directory that all nodes share [default for a
+        /// local cluster: objects in its folder]
+        #[arg(value_parser = store)]
+        store: Option<String>,
+    },
+    /// Show the moments that can be restored, and each topic's bytes in the store
+    Status,
+    /// Wait until the backup has all that is acknowledged now
+    Now {
+        /// How long to wait
+        #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
+        within: Duration,
+    },
+    /// Read and check the backups in a store, without a cluster
+    Verify {
+        /// The object store [default: that of the cluster]
+        #[arg(value_parser = store)]
+        store: Option<String>,
+        /// Only the backup of the cluster whose id begins like this
+        #[arg(long, value_name = "ID")]
+        cluster: Option<String>,
+        /// Look for the old records' objects, but don't download them
+        #[arg(long)]
+        quick: bool,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct RestoreArgs {
+    /// The object store; a new cluster takes it as its own [default: that of the cluster]
+    #[arg(long, value_name = "STORE", value_parser = store)]
+    pub(crate) from: Option<String>,
+    /// The moment, such as 2026-12-31T09:30:00Z or -10m [default: the newest in the backup]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = moment)]
+    pub(crate) at: Option<u64>,
+    /// Only this topic, which may have been deleted, with its group offsets
+    #[arg(long)]
+    pub(crate) topic: Option<String>,
+    /// The name that this topic gets [default: its own]
+    #[arg(long = "as", value_name = "NAME", requires = "topic")]
+    pub(crate) new_name: Option<String>,
+    /// The cluster that has made the backup, if the store has several; the start of its id is enough
+    #[arg(long, value_name = "ID")]
+    pub(crate) cluster: Option<String>,
+}
+
+/// A path becomes absolute, because the nodes have another working directory.
+fn store(text: &str) -> Result<String, String> {
+    if text.contains("://") {
+        return Ok(text.to_owned());
+    }
+    let path = std::path::absolute(text).map_err(|error| error.to_string())?;
+    let path = path.canonicalize().unwrap_or(path);
+    path.into_os_string().into_string().map_err(|_| "the path is not text".to_owned())
+}
+
+/// Returns milliseconds since 1970.
+fn moment(text: &str) -> Result<u64, String> {
+    let position =
+        Position::parse(&format!("@{}", text.trim_start_matches('@')), jiff::Timestamp::now());
+    match position.map_err(|error| error.to_string())? {
+        Position::EntryTime(time) => Ok(time.as_millisecond().try_into().unwrap_or(0)),
+        _ => Err(format!("`{text}` is not a time")),
+    }
+}

@@ -1,0 +1,308 @@
+//! Plans a restore: the metadata and the group offsets of a moment, and where each partition's
+//! chain ends. The replicas of the new topics read the plan, so they all begin alike.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use node_core::access::SYSTEM_TOPIC_IDS;
+use node_core::codec::{DecodeError, Writer};
+use node_core::groups::{CommitOffsets, GroupCommand, GroupTable, OffsetCommit};
+use node_core::ids::{GroupId, TopicName};
+use node_core::metadata::{MetadataCommand, MetadataState};
+use node_core::time::EntryTime;
+use node_core::transactions::{Decision, Transaction};
+use node_core::zoo::{self, Bug};
+use quipu_proto::peer::v1::{Manifest, PartitionPlan, RestorePlan, TopicPlan};
+use quipu_proto::v1::RestoreRequest;
+
+use crate::cuts::Causes;
+use crate::history::{History, Timeline};
+use crate::{Backup, BackupError, BackupResult, Entry, Moment, REQUESTS_AT_ONCE, through_ms};
+
+/// So few that a commit is within its limits whatever their metadata.
+const OFFSETS_PER_COMMIT: usize = 200;
+
+/// A coordinator's base, and all its entries.
+struct CoordinatorLog {
+    base: GroupTable,
+    commands: Vec<(Entry, Option<GroupCommand>)>,
+}
+
+impl Backup {
+    /// `request` must name its topics validly.
+    pub async fn plan(&self, request: &RestoreRequest) -> BackupResult<RestorePlan> {
+        let latest = self.latest().await?.filter(|latest| latest.since_ms > 0);
+        let latest = latest.ok_or_else(|| missing("its first backup is not complete"))?;
+        let at_ms = request.at_ms.map_or_else(|| newest_ms(&latest, &request.topic), Ok)?;
+        let timeline = Timeline::at(self, latest, at_ms).await?;
+        let metadata = self.metadata_at(&timeline, request).await?;
+        let mut plan = RestorePlan {
+            request: Some(request.clone()),
+            at_ms,
+            metadata: metadata.encode_snapshot(),
+            topics: topics(&metadata, request, &timeline)?,
+            ..RestorePlan::default()
+        };
+        let coordinators =
+            (GroupId::COORDINATOR_FIRST.0..).take(metadata.coordinator_count() as usize);
+        let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.group);
+        let groups = Vec::from_iter(coordinators.clone().chain(partitions));
+        let mut histories = timeline.histories(&groups).await?;
+        let (mut cuts, mut causes) = self.scan(&histories, at_ms).await?;
+        let mut logs = BTreeMap::new();
+        for group in coordinators {
+            let log = self.coordinator_log(&histories[&group]).await?;
+            log.note(group, &mut causes);
+            logs.insert(group, log);
+        }
+        let mut committed = causes.close(&mut cuts);
+        let mut tables = Vec::from_iter(logs.iter().map(|(group, log)| log.table_at(cuts[group])));
+        committed.extend(tables.iter().flat_map(undelivered_commits).cloned());
+        for table in &mut tables {
+            committed.iter().for_each(|it| table.apply_marker(it, Decision::Commit));
+            plan.offsets.extend(commits(table, &plan.topics, at_ms));
+        }
+        plan.committed.extend(committed.iter().map(|transaction| {
+            let mut writer = Writer::default();
+            transaction.write(&mut writer);
+            writer.finish()
+        }));
+        for topic in &mut plan.topics {
+            let mut through_ms = at_ms;
+            for partition in &mut topic.partitions {
+                let History { mut chain, through_ms: own_ms, .. } =
+                    histories.remove(&partition.group).unwrap_or_default();
+                chain.end = cuts[&partition.group];
+                chain.chunks.retain(|chunk| chunk.start < chain.end);
+                (partition.chain, through_ms) = (Some(chain), through_ms.min(own_ms));
+            }
+            plan.notes.extend((through_ms < at_ms).then(|| match through_ms {
+                0 => format!("the backup has no records of a partition of {}", topic.topic),
+                ms => {
+                    format!("{} was deleted; the backup has it through {}", topic.topic, Moment(ms))
+                }
+            }));
+        }
+        Ok(plan)
+    }
+
+    /// Stores a plan beside the backup that it reads, which keeps its objects from deletion.
+    pub async fn save_plan(&self, id: &str, plan: &RestorePlan) -> BackupResult<()> {
+        self.put_message(&format!("restores/{id}"), plan).await
+    }
+
+    pub async fn load_plan(&self, id: &str) -> BackupResult<RestorePlan> {
+        self.get_message(&format!("restores/{id}")).await
+    }
+
+    async fn metadata_at(
+        &self,
+        timeline: &Timeline<'_>,
+        request: &RestoreRequest,
+    ) -> BackupResult<MetadataState> {
+        let group = GroupId::METADATA.0;
+        let history = timeline.histories(&[group]).await?.remove(&group).unwrap_or_default();
+        let end = self.cut(&history, timeline.at_ms).await?;
+        let damaged = self.damaged("bases/1");
+        let base = self.pages(&history.chain).try_next().await?.map(MetadataState::decode_snapshot);
+        let mut metadata = base.transpose().map_err(&damaged)?.unwrap_or_default();
+        for entry in self.entries(&history.chain, history.chain.start..end).try_concat().await? {
+            match decoded(&entry, MetadataCommand::decode).map_err(&damaged)? {
+                // A topic's newest moment may be that of the round in which it was deleted.
+                Some(MetadataCommand::DeleteTopic { name, .. })
+                    if request.at_ms.is_none()
+                        && name.as_str() == request.topic
+                        && entry.time_ms >= timeline.at_ms =>
+                {
+                    break;
+                }
+                Some(command) => drop(metadata.apply(entry.position, &command)),
+                None => metadata.apply_blank(entry.position),
+            }
+        }
+        Ok(metadata)
+    }
+
+    /// The cuts by time, and what the partitions' entries near them say of transactions.
+    async fn scan(
+        &self,
+        histories: &BTreeMap<u32, History>,
+        at_ms: u64,
+    ) -> BackupResult<(BTreeMap<u32, u64>, Causes)> {
+        let cuts = Vec::from_iter(histories.values().map(|history| self.cut(history, at_ms)));
+        let cuts: Vec<u64> = stream::iter(cuts).buffered(REQUESTS_AT_ONCE).try_collect().await?;
+        let mut reads = Vec::new();
+        for (group, history) in histories.range(GroupId::PARTITION_FIRST.0..) {
+            let mut next = history.settled_end;
+            for chunk in &history.chain.chunks {
+                if chunk.has_transactions && chunk.end > next {
+                    let read =
+                        self.read_chunk(chunk, std::mem::replace(&mut next, chunk.end)..u64::MAX);
+                    reads.push(async move { read.await.map(|entries| (*group, entries)) });
+                }
+            }
+        }
+        let (mut chunks, mut causes) =
+            (stream::iter(reads).buffered(REQUESTS_AT_ONCE), Causes::default());
+        while let Some((group, entries)) = chunks.try_next().await? {
+            entries.iter().for_each(|entry| causes.note_append(group, entry));
+        }
+        Ok((histories.keys().copied().zip(cuts).collect(), causes))
+    }
+
+    /// The index of the first entry after the moment.
+    async fn cut(&self, history: &History, at_ms: u64) -> BackupResult<u64> {
+        let indexes = history.floor..history.marked_end.max(history.floor);
+        // The newest moment has all that was committed, also from a leader whose clock is ahead.
+        let chunks = history.chain.chunks.iter().filter(|_| at_ms < history.through_ms);
+        for chunk in chunks.filter(|it| it.time_max_ms > at_ms && it.end > indexes.start) {
+            let entries = self.read_chunk(chunk, indexes.clone()).await?;
+            if let Some(entry) = entries.iter().find(|entry| entry.time_ms > at_ms) {
+                return Ok(entry.position.index);
+            }
+        }
+        Ok(indexes.end)
+    }
+
+    async fn coordinator_log(
+        &self,
+        History { chain, .. }: &History,
+    ) -> BackupResult<CoordinatorLog> {
+        let damaged = self.damaged("bases");
+        let base = self.pages(chain).try_next().await?.map(GroupTable::decode_snapshot);
+        let mut commands = Vec::new();
+        for entry in self.entries(chain, chain.start..chain.end).try_concat().await? {
+            let command = decoded(&entry, GroupCommand::decode).map_err(&damaged)?;
+            commands.push((entry, command));
+        }
+        Ok(CoordinatorLog {
+            base: base.transpose().map_err(&damaged)?.unwrap_or_default(),
+            commands,
+        })
+    }
+}
+
+impl CoordinatorLog {
+    fn note(&self, group: u32, causes: &mut Causes) {
+        let mut table = self.base.clone();
+        undelivered_commits(&table).for_each(|it| causes.note_decision(it, (group, 0)));
+        for (entry, command) in &self.commands {
+            match command {
+                Some(command) => {
+                    table.apply(entry.position, command);
+                    causes.note_command((group, entry.position.index), command, &table);
+                }
+                None => table.apply_blank(entry.position),
+            }
+        }
+    }
+
+    fn table_at(&self, end: u64) -> GroupTable {
+        let mut table = self.base.clone();
+        for (entry, command) in self.commands.iter().take_while(|it| it.0.position.index < end) {
+            match command {
+                Some(command) => drop(table.apply(entry.position, command)),
+                None => table.apply_blank(entry.position),
+            }
+        }
+        table
+    }
+}
+
+fn missing(what: impl Into<String>) -> BackupError {
+    BackupError::Missing(what.into())
+}
+
+fn decoded<T>(
+    entry: &Entry,
+    decode: fn(Bytes) -> Result<T, DecodeError>,
+) -> Result<Option<T>, DecodeError> {
+    (!entry.command.is_empty()).then(|| decode(entry.command.clone())).transpose()
+}
+
+fn undelivered_commits(table: &GroupTable) -> impl Iterator<Item = &Transaction> {
+    let active = table.transactions().active().iter();
+    active.filter(|(_, active)| active.decision == Some(Decision::Commit)).map(|it| it.0)
+}
+
+/// The newest moment of a topic, or of all if `topic` is empty.
+fn newest_ms(latest: &Manifest, topic: &str) -> BackupResult<u64> {
+    let needed = latest.groups.iter().filter(|it| it.topic.is_empty() || it.topic == topic);
+    let newest_ms = if topic.is_empty() {
+        through_ms(latest)
+    } else if needed.clone().any(|group| group.topic == topic) {
+        needed.map(|group| group.through_ms).min()
+    } else {
+        latest.deleted.iter().rfind(|deleted| deleted.topic == topic).map(|it| it.through_ms)
+    };
+    newest_ms.ok_or_else(|| missing(format!("the backup has no topic {topic}")))
+}
+
+/// The topics to restore, without their chains.
+fn topics(
+    metadata: &MetadataState,
+    request: &RestoreRequest,
+    timeline: &Timeline<'_>,
+) -> BackupResult<Vec<TopicPlan>> {
+    let wanted = metadata.topics().iter().filter(|(name, topic)| match request.topic.as_str() {
+        "" => !SYSTEM_TOPIC_IDS.contains(&topic.id),
+        wanted => name.as_str() == wanted,
+    });
+    let topics = Vec::from_iter(wanted.map(|(name, topic)| {
+        let topic_id = Bytes::copy_from_slice(topic.id.0.as_bytes());
+        // From the latest manifest, which also has the erasures after the moment.
+        let erasures = timeline.latest.erasures.iter().filter(|it| it.topic_id == topic_id);
+        let erasures = erasures.filter(|_| !zoo::is(Bug::RestoreForgetsErasure)).cloned().collect();
+        let partition = |group: &GroupId| PartitionPlan { group: group.0, chain: None };
+        let new_name = Some(request.new_name.as_str()).filter(|name| !name.is_empty());
+        TopicPlan {
+            topic: name.to_string(),
+            new_name: new_name.unwrap_or(name.as_str()).to_owned(),
+            partitions: topic.partitions.iter().map(partition).collect(),
+            topic_id,
+            erasures,
+        }
+    }));
+    if topics.is_empty() && !request.topic.is_empty() {
+        let (topic, moment) = (&request.topic, Moment(timeline.at_ms));
+        return Err(missing(format!("there was no topic {topic} at {moment}")));
+    }
+    Ok(topics)
+}
+
+/// The commands that give a coordinator's groups their offsets of these topics.
+fn commits(table: &GroupTable, topics: &[TopicPlan], at_ms: u64) -> Vec<Bytes> {
+    let names: BTreeMap<&str, (TopicName, usize)> =
+        BTreeMap::from_iter(topics.iter().filter_map(|it| {
+            Some((it.topic.as_str(), (it.new_name.parse().ok()?, it.partitions.len())))
+        }));
+    let mut commits = Vec::new();
+    for group in BTreeSet::from_iter(table.group_names()) {
+        let offsets = table.offsets(group).into_iter().flatten();
+        let offsets = Vec::from_iter(offsets.filter_map(|((topic, partition), at)| {
+            let (name, _) = names.get(topic.as_str()).filter(|it| (*partition as usize) < it.1)?;
+            let (offset, metadata, kafka) = (at.offset, at.metadata.clone(), at.kafka);
+            Some(OffsetCommit {
+                topic: name.clone(),
+                partition: *partition,
+                offset,
+                metadata,
+                kafka,
+            })
+        }));
+        commits.extend(offsets.chunks(OFFSETS_PER_COMMIT).map(|offsets| {
+            let (group, offsets, time) =
+                (group.clone(), offsets.to_vec(), EntryTime::from_ms(at_ms));
+            GroupCommand::Commit(CommitOffsets {
+                group,
+                offsets,
+                committer: None,
+                reset: false,
+                time,
+            })
+            .encode()
+        }));
+    }
+    commits
+}

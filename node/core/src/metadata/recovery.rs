@@ -1,0 +1,86 @@
+//! The commands after a disaster: a survivor becomes the whole cluster, or a cluster takes the
+//! place of one that is restored from its backup.
+
+use std::collections::BTreeMap;
+
+use super::{MetadataOutcome, MetadataState, NodeState, Replica};
+use crate::codec::{DecodeError, Reader, Writer};
+use crate::features::FeatureLevel;
+use crate::ids::{ClusterId, GroupId, NodeUuid, ReplicaId};
+use crate::limits::{GROUPS_MAX, OFFSET_MAX, REMOVED_NODES_MAX};
+
+/// More producer ids than a cluster gives out in the entries that are lost.
+const PRODUCER_IDS_SKIPPED: u64 = 1 << 32;
+
+/// See [`MetadataCommand::Recover`](super::MetadataCommand::Recover).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Recover {
+    /// A new id, so that no message of the lost nodes is accepted.
+    pub cluster_id: ClusterId,
+    pub survivor: NodeUuid,
+    /// Its usable replicas. The other groups begin again, empty.
+    pub kept: BTreeMap<GroupId, ReplicaId>,
+}
+
+impl MetadataState {
+    /// No producer has this id or a later one.
+    #[must_use]
+    pub fn producer_next(&self) -> u64 {
+        self.producer_next
+    }
+
+    /// No group has this id or a later one.
+    #[must_use]
+    pub fn group_next(&self) -> GroupId {
+        self.group_next
+    }
+
+    pub(super) fn skip_producer_ids(&mut self, known_end: u64) -> MetadataOutcome {
+        let next = known_end.saturating_add(PRODUCER_IDS_SKIPPED).min(OFFSET_MAX / 2);
+        self.producer_next = self.producer_next.max(next);
+        MetadataOutcome::Configured
+    }
+
+    pub(super) fn recover(&mut self, recover: &Recover) -> MetadataOutcome {
+        let Recover { cluster_id, survivor, kept } = recover;
+        let Some(record) = self.nodes.get_mut(survivor).filter(|record| record.is_member()) else {
+            return MetadataOutcome::UnknownNode;
+        };
+        record.node_state = NodeState::Active;
+        let lost = self.nodes.extract_if(.., |node, _| node != survivor).map(|(node, _)| node);
+        let lost = Vec::from_iter(lost.filter(|node| !self.removed.contains(node)));
+        self.removed.extend(lost);
+        self.removed.drain(..self.removed.len().saturating_sub(REMOVED_NODES_MAX));
+        self.groups.retain(|_, group| !group.is_deleted());
+        for group in Vec::from_iter(self.groups.keys().copied()) {
+            let id = kept.get(&group).copied().filter(|id| *id < self.replica_next);
+            let id = id.unwrap_or_else(|| self.next_replica());
+            let record = self.groups.get_mut(&group).expect("it was just there");
+            record.replicas = vec![Replica { id, node: *survivor, voter: true }];
+            (record.founders, record.retiring) = (vec![id], Vec::new());
+        }
+        self.topics.values_mut().for_each(|topic| topic.replication_factor = 1);
+        self.cluster_id = Some(*cluster_id);
+        self.level = self.level.max(FeatureLevel::OBJECT_STORE);
+        self.skip_producer_ids(self.producer_next)
+    }
+}
+
+impl Recover {
+    pub(super) fn write(&self, writer: &mut Writer) {
+        self.cluster_id.write(writer);
+        self.survivor.write(writer);
+        writer.list(&Vec::from_iter(&self.kept), GROUPS_MAX, |writer, (group, replica)| {
+            group.write(writer);
+            replica.write(writer);
+        });
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<Recover, DecodeError> {
+        let (cluster_id, survivor) = (ClusterId::read(reader)?, NodeUuid::read(reader)?);
+        let kept = reader.list(GROUPS_MAX, 12, |reader| {
+            Ok((GroupId::read(reader)?, ReplicaId::read(reader)?))
+        })?;
+        Ok(Recover { cluster_id, survivor, kept: kept.into_iter().collect() })
+    }
+}

@@ -1,0 +1,242 @@
+//! Fills the founders of a restored partition from the backup, before they open.
+//!
+//! Each gets the same snapshot and log, with the new members in place of the old. A few entries of
+//! a new term end the open transactions and hide the erased keys. The group then elects a leader
+//! and applies its log, as after a restart. The older records stay in their remote segments.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::TryStreamExt as _;
+use node_backup::{Backup, Entry};
+use node_core::codec::Reader;
+use node_core::ids::TopicId;
+use node_core::limits::ERASURES_OPEN_MAX;
+use node_core::partition::{
+    Append, Clean, CleanStep, KeyDigest, LogCommand, PartitionState, Sealed,
+};
+use node_core::time::EntryTime;
+use node_core::topic_config::TopicConfig;
+use node_core::transactions::{Decision, Transaction};
+use quipu_proto::peer::v1::{Chain, RestorePlan, TopicPlan};
+use tokio::sync::{Mutex, Semaphore};
+use uuid::Uuid;
+
+use super::{StepError, StepResult, failed};
+use crate::cluster_node::{ClusterNode, LocalReplica, ReplicaKind};
+use crate::partition::{PartitionMachine, marker_batch};
+use node_raft::{StateMachine as _, offline};
+use node_runtime::env::{WorkClass, run_blocking};
+use node_runtime::limits;
+use node_storage::entry::{EntryKind, StoredEntry};
+use node_storage::{WriteBatch, keys, manifest};
+
+pub(super) struct Seeds {
+    /// The last plan that was read, by its name.
+    plan: Mutex<Option<(String, Arc<RestorePlan>)>>,
+    permits: Semaphore,
+}
+
+/// One replica that is being filled.
+struct Seed<'a> {
+    node: &'a ClusterNode,
+    replica: &'a LocalReplica,
+    config: &'a TopicConfig,
+    source: Backup,
+    chain: &'a Chain,
+    members: Bytes,
+    /// The transactions that have no marker so far.
+    open: BTreeSet<Transaction>,
+    term: u64,
+}
+
+impl Default for Seeds {
+    fn default() -> Self {
+        Self { plan: Mutex::default(), permits: Semaphore::new(limits::RESTORED_REPLICAS_AT_ONCE) }
+    }
+}
+
+impl ClusterNode {
+    /// Does nothing unless `replica` is a founder of a restored partition, and not stored yet.
+    pub(in crate::cluster_node) async fn seed(&self, replica: &mut LocalReplica) -> StepResult<()> {
+        let ReplicaKind::Partition { topic, number, config, .. } = replica.kind.clone() else {
+            return Ok(());
+        };
+        let restored = config.restored_from().filter(|(_, partitions)| number < *partitions);
+        let Some((name, _)) = restored.filter(|_| !replica.founders.is_empty()) else {
+            return Ok(());
+        };
+        let (engine, group) = (self.node_ctx.engine.clone(), replica.group);
+        if run_blocking(WorkClass::Upkeep, move || manifest::get(&*engine, group)).await?.is_some()
+        {
+            return Ok(());
+        }
+        let _permit = self.backup.seeds.permits.acquire().await;
+        let seeded = async {
+            let (plan, (source, _)) = (self.load_plan(name).await?, self.source_named(name).await?);
+            let topic = plan.topics.iter().find(|it| it.new_name == topic.as_str());
+            let partition = topic.and_then(|topic| topic.partitions.get(number as usize));
+            let found = topic.zip(partition.and_then(|partition| partition.chain.as_ref()));
+            let (topic, chain) = found.ok_or_else(|| failed("the plan lacks this partition"))?;
+            let (members, open) = (offline::membership(&replica.founders), BTreeSet::new());
+            let seed = Seed {
+                node: self,
+                replica,
+                config: &config,
+                source,
+                chain,
+                members,
+                open,
+                term: 0,
+            };
+            seed.run(&plan, topic, number).await
+        };
+        match seeded.await {
+            // The backup has expired meanwhile, but the other founders have it all.
+            Err(StepError::Refused(_)) if self.live_leader_of(group).is_some() => {
+                replica.founders.clear();
+                Ok(())
+            }
+            seeded => seeded,
+        }
+    }
+
+    pub(super) async fn load_plan(&self, name: &str) -> StepResult<Arc<RestorePlan>> {
+        let mut known = self.backup.seeds.plan.lock().await;
+        if let Some((_, plan)) = known.as_ref().filter(|(known, _)| known == name) {
+            return Ok(plan.clone());
+        }
+        let (source, id) = self.source_named(name).await?;
+        let plan = Arc::new(source.load_plan(id).await?);
+        *known = Some((name.to_owned(), plan.clone()));
+        Ok(plan)
+    }
+}
+
+impl Seed<'_> {
+    async fn run(mut self, plan: &RestorePlan, topic: &TopicPlan, number: u32) -> StepResult<()> {
+        let (group, chain, mut batch) = (self.replica.group, self.chain, WriteBatch::new());
+        keys::delete_group(&mut batch, group);
+        self.node.registry.write(batch).await?;
+        self.install().await?;
+        let source = self.source.clone();
+        let mut chunks = source.entries(chain, chain.start..chain.end);
+        while let Some(entries) = chunks.try_next().await? {
+            let mut batch = WriteBatch::new();
+            entries.into_iter().try_for_each(|entry| self.put(entry, &mut batch))?;
+            self.node.registry.write(batch).await?;
+        }
+        let mut batch = WriteBatch::new();
+        if chain.end == 0 {
+            offline::put_entry(&mut batch, group, 0, &self.first_entry());
+        }
+        let term = self.term + 1;
+        for (payload, index) in
+            self.last_commands(plan, topic, number)?.into_iter().zip(chain.end.max(1)..)
+        {
+            offline::put_entry(
+                &mut batch,
+                group,
+                index,
+                &StoredEntry { term, kind: EntryKind::Command, payload },
+            );
+        }
+        offline::put_vote(&mut batch, group, self.replica.replica, term);
+        // LAST: a replica without this record is filled again from the start.
+        manifest::put(&mut batch, &self.replica.to_manifest());
+        Ok(self.node.registry.write(batch).await?)
+    }
+
+    /// Installs the base as if a leader had sent it.
+    async fn install(&mut self) -> StepResult<()> {
+        let source = self.source.clone();
+        let mut pages = source.pages(self.chain);
+        let Some(snapshot) = pages.try_next().await? else { return Ok(()) };
+        let (checkpoint, sealed) = Sealed::split(snapshot)?;
+        let mut state = PartitionState::from_checkpoint(checkpoint)?;
+        let applied = state.applied().ok_or_else(|| failed("a base has no position"))?;
+        state.replace_members(self.members.clone());
+        self.open.extend(state.open_transactions().iter().map(|open| open.transaction.clone()));
+        self.term = applied.term;
+        let snapshot =
+            sealed.map_or_else(|| state.checkpoint(), |it| it.snapshot(&state.checkpoint()));
+        let (group, engine, limits) =
+            (self.replica.group, self.node.node_ctx.engine.clone(), self.config.checkpoint_list);
+        let open = move || PartitionMachine::open(group, engine, limits);
+        let (mut machine, _) = run_blocking(WorkClass::Upkeep, open).await?;
+        let receiver = machine.pages().expect("a partition has pages");
+        let mut page = None;
+        loop {
+            let (receiver, snapshot) = (receiver.clone(), snapshot.clone());
+            let staged =
+                run_blocking(WorkClass::Upkeep, move || receiver.stage(snapshot, page)).await?;
+            self.node.registry.write(staged.rows).await?;
+            page = pages.try_next().await?;
+            if page.is_none() {
+                break;
+            }
+        }
+        let mut batch = run_blocking(WorkClass::Upkeep, move || machine.install(snapshot)).await?;
+        offline::put_purged(&mut batch, group, applied);
+        Ok(self.node.registry.write(batch).await?)
+    }
+
+    fn put(
+        &mut self,
+        Entry { position, command, .. }: Entry,
+        batch: &mut WriteBatch,
+    ) -> StepResult<()> {
+        if LogCommand::has_transactions(&command)
+            && let LogCommand::Append(append) = LogCommand::decode(command.clone())?
+        {
+            for step in append.batches.into_iter().filter_map(|batch| batch.step) {
+                match step.marker {
+                    Some(_) => self.open.remove(&step.transaction),
+                    None => self.open.insert(step.transaction),
+                };
+            }
+        }
+        self.term = position.term;
+        let kind = if command.is_empty() { EntryKind::Blank } else { EntryKind::Command };
+        let entry = match position.index {
+            0 => self.first_entry(),
+            _ => StoredEntry { term: position.term, kind, payload: command },
+        };
+        offline::put_entry(batch, self.replica.group, position.index, &entry);
+        Ok(())
+    }
+
+    fn first_entry(&self) -> StoredEntry {
+        StoredEntry { term: 0, kind: EntryKind::Membership, payload: self.members.clone() }
+    }
+
+    fn last_commands(
+        &self,
+        plan: &RestorePlan,
+        topic: &TopicPlan,
+        number: u32,
+    ) -> StepResult<Vec<Bytes>> {
+        let read =
+            |bytes: &Bytes| Transaction::read(&mut Reader::new("transaction", bytes.clone()));
+        let committed = plan.committed.iter().map(read).collect::<Result<BTreeSet<_>, _>>()?;
+        let time = EntryTime::from_ms(plan.at_ms);
+        let markers = self.open.iter().map(|transaction| {
+            let decision = Decision::commit_if(committed.contains(transaction));
+            let batches =
+                vec![marker_batch(self.config, transaction.clone(), decision, plan.at_ms)];
+            Append { time, batches }.encode()
+        });
+        let erasures = topic.erasures.iter().filter(|erasure| number < erasure.partitions);
+        let keys = erasures.filter_map(|it| Some((it.id, KeyDigest(*it.digest.first_chunk()?))));
+        let (keys, topic) =
+            (Vec::from_iter(keys), Uuid::from_slice(&topic.topic_id).map_err(failed)?);
+        let steps = keys
+            .chunks(ERASURES_OPEN_MAX)
+            .map(|keys| CleanStep::Erase { topic: TopicId(topic), keys: keys.to_vec() });
+        let steps = steps
+            .chain([CleanStep::Restore])
+            .map(|step| Clean { time, generation: 0, step }.encode());
+        Ok(markers.chain(steps).collect())
+    }
+}
