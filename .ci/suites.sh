@@ -10,6 +10,7 @@ readonly SUITES=(
   "client-packages  100  ^client/(python|typescript)/"
   "fuzz              90  ^(node/(fuzz|kafka|storage)/|lib/tls/|scripts/fuzz)"
   "kafka-compare     30  ^(node/kafka|scripts/kafka)/"
+  "s3               130  ^(node/(objects|backup)/|node/replica/src/.*(archive|backup)|scripts/backup/)"
   "power-cuts       100  ^node/storage/"
   "upgrade-acting   150  ^(node/(core|storage|replica)|cluster/src/upgrade)/"
   "checkers          20  ^jepsen-style-tests/src/checkers/"
@@ -158,6 +159,7 @@ suite_kafka_streams() { python_suite scripts/clients/word_count.py "$BIN" kafka-
 suite_kafka_tools() { python_suite scripts/clients/tools.py "$BIN"; }
 suite_kafka_transactions() { python_suite scripts/clients/transactions.py "$BIN"; }
 suite_kafka_versions() { python_suite scripts/clients/versions.py "$BIN"; }
+suite_s3() { python_suite scripts/backup "$BIN" disaster; }
 suite_transaction_kills() { python_suite scripts/clients/transaction_kills.py "$BIN"; }
 
 # Node by node to this build, back, and forward again. An append may take 30 s on a shared machine.

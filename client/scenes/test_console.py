@@ -49,6 +49,23 @@ def test_the_overview_shows_scrubs_and_open_erasures(cluster, page):
     expect(row).to_have_count(0)
 
 
+def test_the_overview_shows_the_backup_and_the_tier(page, tmp_path):
+    with Cluster(tmp_path) as cluster:
+        page.goto(cluster.urls[0])
+        backup = page.locator("section", has=page.get_by_role("heading", name="Backup"))
+        expect(backup).to_contain_text("quipu backup enable")
+        tiered = {"remote.storage.enable": "true", "local.retention.ms": "0"}
+        topic = cluster.topic(1, **tiered, **{"checkpoint.bytes": "4096"})
+        cluster.quipu("backup", "enable")
+        cluster.quipu("append", topic, input=f"{'x' * 999}\n" * 100)
+        cluster.quipu("cluster", "set", "backup.interval.ms=500")
+        expect(backup).to_contain_text(re.compile(r"The backup is [\d.]+ m?s old"))
+        cells = backup.get_by_role("row").filter(has_text=topic).get_by_role("cell")
+        expect(cells).to_have_text([topic, "on", re.compile("B"), re.compile(r"\d kB")])
+        cluster.quipu("topic", "rm", topic, "--yes")
+        expect(backup).to_contain_text(f"Deleted, and restorable: {topic}")
+
+
 def test_a_latency_target_is_plotted_with_its_p99(cluster, page):
     topic = cluster.topic(1, **{"latency.p99": "900ms"})
     page.goto(cluster.urls[0])

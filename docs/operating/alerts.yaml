@@ -56,6 +56,13 @@ groups:
         annotations:
           summary: "an erasure is not complete in time: see quipu erasures"
 
+      - alert: QuipuBackupOld
+        expr: min(quipu_backup_age_seconds > 0) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "the backup is {{ $value | humanizeDuration }} old, and the disks keep all new records: see quipu backup status"
+
       - alert: QuipuDiskSlow
         expr: histogram_quantile(0.99, rate(quipu_log_writer_sync_duration_seconds_bucket[5m])) > 0.1
         for: 10m

@@ -14,8 +14,8 @@ use node_replica::recovery::Survivor;
 
 pub(crate) fn run(config: &NodeConfig, yes: bool) -> anyhow::Result<()> {
     let (path, mut stdout) = (&config.data_dir, io::stdout());
-    let has_data = path.read_dir().is_ok_and(|mut files| files.next().is_some());
-    ensure!(has_data, "{} has no data", path.display());
+    // Opening would create a database.
+    ensure!(RocksEngine::exists(path), "{} is no data directory of a node", path.display());
     let rows = RocksEngine::open(path, RocksOptions::from(&config.storage))
         .context("the node must be stopped")?;
     let (files, options) =

@@ -39,15 +39,21 @@ class Cluster:
     def __init__(self, binaries: Path, folder: Path, nodes: int = NODES):
         self.folder = folder
         self._binaries = binaries.resolve()
-        ports = free_ports(2 * nodes)
+        ports = free_ports(3 * nodes)
         self._nodes = [f"127.0.0.1:{port}" for port in ports[:nodes]]
-        self._kafka = [f"127.0.0.1:{port}" for port in ports[nodes:]]
+        self._kafka = [f"127.0.0.1:{port}" for port in ports[nodes : 2 * nodes]]
+        self.metrics_ports = ports[2 * nodes :]
         self._processes: dict[int, subprocess.Popen] = {}
 
     @property
     def kafka(self) -> str:
         """The `bootstrap.servers` of Kafka clients."""
         return ",".join(self._kafka)
+
+    @property
+    def addresses(self) -> str:
+        """The `--nodes` of the command line."""
+        return ",".join(self._nodes)
 
     def __enter__(self) -> Cluster:
         try:
@@ -70,6 +76,7 @@ class Cluster:
         command = [
             *[self._binaries / "quipud", "--node-id", number],
             *["--listen", self._nodes[number - 1], "--kafka-listen", self._kafka[number - 1]],
+            *["--http-listen", f"127.0.0.1:{self.metrics_ports[number - 1]}"],
             *["--data-dir", self.folder / f"node-{number}"],
         ]
         # What is set for another quipud on this machine is not for these.
@@ -87,7 +94,7 @@ class Cluster:
 
     def quipu(self, *words: object) -> str:
         """What the command line tool prints; it fails if the tool does."""
-        return run([self._binaries / "quipu", *words, "--nodes", ",".join(self._nodes)])
+        return run([self._binaries / "quipu", *words, "--nodes", self.addresses])
 
     def leader(self, topic: str, partition: int = 0) -> int:
         """The number of the node that leads a partition."""

@@ -31,7 +31,7 @@ pub(crate) enum BackupCommand {
         /// Only the backup of the cluster whose id begins like this
         #[arg(long, value_name = "ID")]
         cluster: Option<String>,
-        /// Look for the old records' objects, but don't download them
+        /// Look for the objects with records, but don't download them
         #[arg(long)]
         quick: bool,
     },

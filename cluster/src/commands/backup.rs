@@ -183,8 +183,8 @@ async fn verify(
         let (id, bar) = (backup.cluster.0.to_string(), live::progress(None));
         let verified = backup.verify(is_quick, |read| bar.set_message(bytes(read))).await;
         bar.finish_and_clear();
-        let node_backup::Verified { since_ms, through_ms, topics, bytes: size, faults, .. } =
-            verified.unwrap_or_else(|error| node_backup::Verified {
+        let node_backup::Verified { since_ms, through_ms, topics, bytes: size, faults } = verified
+            .unwrap_or_else(|error| node_backup::Verified {
                 faults: [error.to_string()].into(),
                 ..Default::default()
             });

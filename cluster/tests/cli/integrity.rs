@@ -9,13 +9,13 @@ use std::time::Duration;
 use crate::local::LocalCluster;
 
 /// The files below `folder` that have `text`.
-fn search(folder: &Path, text: &str) -> Vec<PathBuf> {
+pub(crate) fn search(folder: &Path, text: &str) -> Vec<PathBuf> {
     let found = Command::new("grep").args(["-rlF", text]).arg(folder).output();
     String::from_utf8(found.unwrap().stdout).unwrap().lines().map(PathBuf::from).collect()
 }
 
 #[track_caller]
-fn until(is_reached: impl Fn() -> bool) {
+pub(crate) fn until(is_reached: impl Fn() -> bool) {
     let pause = |_: &_| std::thread::sleep(Duration::from_millis(200));
     assert!((0..300).inspect(pause).any(|_| is_reached()), "not reached in a minute");
 }

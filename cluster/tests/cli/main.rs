@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test may stop at what it did not expect")]
 
+mod backup;
 mod bench;
 mod event_formats;
 mod events;

@@ -1,17 +1,17 @@
-//! Verifies a backup without its cluster: reads all that the newest moment needs and checks its
-//! hashes, and looks for the objects of all earlier moments.
+//! Verifies a backup without its cluster: reads what each kept manifest names, and checks its
+//! hashes. Manifests share most of their objects, and each is read once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use node_core::blocks::{Block, BlockCursor, RemoteSegment};
+use node_core::blocks::{Block, BlockCursor, RemoteSegment, SegmentName};
 use node_core::codec::DecodeError;
 use node_core::groups::GroupTable;
-use node_core::ids::GroupId;
+use node_core::ids::{ClusterId, GroupId};
 use node_core::metadata::MetadataState;
 use node_core::partition::{CleanStep, LogCommand, PartitionState, Sealed, SnapshotPage};
 use node_objects::StoreError;
-use quipu_proto::peer::v1::{Chain, GroupBackup, Manifest};
+use quipu_proto::peer::v1::{Chain, Chunk};
 use quipu_proto::v1::RestoreRequest;
 
 use crate::{Backup, BackupError, BackupResult, REQUESTS_AT_ONCE, through_ms};
@@ -23,16 +23,31 @@ const SEGMENTS_AT_ONCE: usize = 4;
 pub struct Verified {
     pub since_ms: u64,
     pub through_ms: u64,
-    pub manifests: u64,
     pub topics: usize,
-    /// Of the newest moment's chains and segments.
+    /// Of all chains and segments.
     pub bytes: u64,
     /// Empty if the backup is whole.
     pub faults: BTreeSet<String>,
 }
 
+/// One verification. It goes from the newest manifest to the oldest.
+struct Walk<'a> {
+    backup: &'a Backup,
+    is_quick: bool,
+    sequence: u64,
+    /// The listings of the clusters' folders.
+    objects: BTreeMap<ClusterId, BTreeSet<String>>,
+    /// The bases and chunks that were seen, by object and position.
+    parts: BTreeSet<(String, u64)>,
+    segments: BTreeSet<SegmentName>,
+    bytes: u64,
+    /// Each with the newest manifest that has it.
+    faults: BTreeMap<String, u64>,
+}
+
 impl Backup {
-    /// With `is_quick`, remote segments are only looked for. `progress` gets the bytes so far.
+    /// With `is_quick`, entries and remote segments are only looked for. `progress` gets the bytes
+    /// so far.
     pub async fn verify(
         &self,
         is_quick: bool,
@@ -40,52 +55,46 @@ impl Backup {
     ) -> BackupResult<Verified> {
         let incomplete = || BackupError::Missing("its first backup is not complete".to_owned());
         let latest = self.latest().await?.ok_or_else(incomplete)?;
-        let topics = latest.groups.iter().map(|it| &it.topic).filter(|topic| !topic.is_empty());
-        let mut verified = Verified {
-            since_ms: latest.since_ms,
-            through_ms: through_ms(&latest).ok_or_else(incomplete)?,
-            manifests: latest.sequence + 1 - latest.oldest,
-            topics: BTreeSet::from_iter(topics).len(),
-            ..Verified::default()
+        let through_ms = through_ms(&latest).ok_or_else(incomplete)?;
+        let mut walk = Walk {
+            backup: self,
+            is_quick,
+            sequence: latest.sequence,
+            objects: BTreeMap::new(),
+            parts: BTreeSet::new(),
+            segments: BTreeSet::new(),
+            bytes: 0,
+            faults: BTreeMap::new(),
         };
-        // AFTER the manifest was read, so that it has all objects that this one names.
-        let objects = self.store.list(&self.cluster.0.to_string(), Some).await?;
-        let mut objects = BTreeSet::from_iter(objects);
-        let mut segments = BTreeMap::new();
-        for group in &latest.groups {
-            let found = verified.note(self.read_chain(group).await).unwrap_or_default();
-            segments.extend(found.into_iter().map(|segment| (segment.name, segment)));
-            let Chain { page_bytes, chunks, .. } = group.chain.clone().unwrap_or_default();
-            verified.bytes += page_bytes + chunks.iter().map(|chunk| chunk.bytes).sum::<u64>();
-            progress(verified.bytes);
-        }
-        for cluster in BTreeSet::from_iter(segments.keys().map(|name| name.cluster)) {
-            if cluster != self.cluster {
-                objects.extend(self.store.list(&format!("{}/segments", cluster.0), Some).await?);
+        walk.note(self.plan(&RestoreRequest::default()).await);
+        let reads = (latest.oldest..=latest.sequence).rev().map(|it| self.manifest(it));
+        let mut manifests = stream::iter(Vec::from_iter(reads)).buffered(REQUESTS_AT_ONCE);
+        while let Some(manifest) = manifests.next().await {
+            for group in walk.note(manifest).unwrap_or_default().groups {
+                walk.check_chain(GroupId(group.group), &group.chain.unwrap_or_default()).await?;
+                progress(walk.bytes);
             }
+            walk.sequence -= 1;
         }
-        let reads = segments.values().map(|it| self.check_segment(it, is_quick, &objects));
-        let mut reads = stream::iter(Vec::from_iter(reads)).buffered(SEGMENTS_AT_ONCE);
-        while let Some(read) = reads.next().await {
-            verified.bytes += verified.note(read).unwrap_or(0);
-            progress(verified.bytes);
-        }
-        verified.note(self.plan(&RestoreRequest::default()).await);
-        let faults = self.check_window(&latest, &objects).await;
         // A running cluster deletes what leaves its window meanwhile.
         let oldest = self.latest().await?.map_or(0, |latest| latest.oldest);
-        let kept = faults.into_iter().filter(|(_, sequence)| *sequence >= oldest);
-        verified.faults.extend(kept.map(|(fault, _)| fault));
-        Ok(verified)
+        walk.faults.retain(|_, sequence| *sequence >= oldest);
+        let topics = latest.groups.iter().map(|it| &it.topic).filter(|topic| !topic.is_empty());
+        Ok(Verified {
+            since_ms: latest.since_ms,
+            through_ms,
+            topics: BTreeSet::from_iter(topics).len(),
+            bytes: walk.bytes,
+            faults: walk.faults.into_keys().collect(),
+        })
     }
 
-    /// Returns the remote segments that the chain names.
-    async fn read_chain(&self, group: &GroupBackup) -> BackupResult<Vec<RemoteSegment>> {
-        let Some(chain) = &group.chain else { return Ok(Vec::new()) };
-        let damaged = self.damaged(chain.pages.first().map_or("entries", String::as_str));
+    /// Returns the base's remote segments.
+    async fn check_base(&self, group: GroupId, chain: &Chain) -> BackupResult<Vec<RemoteSegment>> {
+        let damaged = self.damaged(chain.pages.first().map_or("bases", String::as_str));
         let mut pages = self.pages(chain);
         if let Some(snapshot) = pages.try_next().await? {
-            check_snapshot(GroupId(group.group), snapshot).map_err(&damaged)?;
+            check_snapshot(group, snapshot).map_err(&damaged)?;
         }
         while let Some(page) = pages.try_next().await? {
             match BlockCursor::begins(&page) {
@@ -93,33 +102,31 @@ impl Backup {
                 false => drop(SnapshotPage::decode(page).map_err(&damaged)?),
             }
         }
-        let mut segments = self.base_segments(chain).await?;
-        let mut chunks = self.entries(chain, chain.start..chain.end);
-        while let Some(entries) = chunks.try_next().await? {
-            for entry in entries.into_iter().filter(|_| !group.topic.is_empty()) {
-                if let Ok(LogCommand::Clean(clean)) = LogCommand::decode(entry.command)
-                    && let CleanStep::Store { segment, .. } = clean.step
-                    && clean.generation >= chain.generation
-                {
-                    segments.push(*segment);
-                }
+        self.base_segments(chain).await
+    }
+
+    /// Returns the remote segments that its entries add to the chain's base.
+    async fn check_chunk(
+        &self,
+        group: GroupId,
+        chain: &Chain,
+        chunk: &Chunk,
+    ) -> BackupResult<Vec<RemoteSegment>> {
+        let mut segments = Vec::new();
+        for entry in self.read_chunk(chunk, chain.start..chain.end).await? {
+            if group >= GroupId::PARTITION_FIRST
+                && let Ok(LogCommand::Clean(clean)) = LogCommand::decode(entry.command)
+                && let CleanStep::Store { segment, .. } = clean.step
+                && clean.generation >= chain.generation
+            {
+                segments.push(*segment);
             }
         }
         Ok(segments)
     }
 
-    /// Returns the segment's size.
-    async fn check_segment(
-        &self,
-        segment: &RemoteSegment,
-        is_quick: bool,
-        objects: &BTreeSet<String>,
-    ) -> BackupResult<u64> {
+    async fn check_segment(&self, segment: &RemoteSegment) -> BackupResult<()> {
         let (name, range) = (segment.name.to_string(), segment.index_range());
-        if is_quick {
-            let missing = StoreError::NotFound(name.clone());
-            return if objects.contains(&name) { Ok(range.end) } else { Err(missing.into()) };
-        }
         let object = self.store.get_range(&name, 0..range.end).await?;
         let slice = |range: std::ops::Range<u64>| {
             let at = |position| usize::try_from(position).expect("the object is in memory");
@@ -134,46 +141,64 @@ impl Backup {
                     .ok_or(DecodeError::Invalid { what: "block", reason: "its hash is wrong" })
             })
         };
-        check().map(|()| range.end).map_err(|reason| BackupError::Damaged { name, reason })
-    }
-
-    /// Reads every kept manifest, and looks for its objects and the segments of its bases. Returns
-    /// each fault with the last manifest that has it.
-    async fn check_window(
-        &self,
-        latest: &Manifest,
-        objects: &BTreeSet<String>,
-    ) -> BTreeMap<String, u64> {
-        let sequences = (latest.oldest..latest.sequence).rev();
-        let reads = Vec::from_iter(sequences.clone().map(|sequence| self.manifest(sequence)));
-        let mut manifests =
-            stream::iter(reads).buffered(REQUESTS_AT_ONCE).zip(stream::iter(sequences));
-        let (mut bases, mut faults) = (BTreeSet::new(), BTreeMap::new());
-        while let Some((manifest, sequence)) = manifests.next().await {
-            let mut note =
-                |error: BackupError| _ = faults.entry(error.to_string()).or_insert(sequence);
-            let groups = manifest.map_err(&mut note).unwrap_or_default().groups;
-            for chain in groups.iter().filter_map(|group| group.chain.as_ref()) {
-                let named = chain.pages.iter().chain(chain.chunks.iter().map(|it| &it.object));
-                let mut names = Vec::from_iter(named.map(|object| self.name(object)));
-                if chain.pages.first().is_some_and(|first| bases.insert(first.clone())) {
-                    let segments = self.base_segments(chain).await.map_err(&mut note);
-                    let own = segments.into_iter().flatten().map(|segment| segment.name);
-                    names.extend(
-                        own.filter(|it| it.cluster == self.cluster).map(|it| it.to_string()),
-                    );
-                }
-                let missing = names.into_iter().filter(|name| !objects.contains(name));
-                missing.for_each(|name| note(StoreError::NotFound(name).into()));
-            }
-        }
-        faults
+        check().map_err(|reason| BackupError::Damaged { name, reason })
     }
 }
 
-impl Verified {
+impl Walk<'_> {
+    /// Fails only if the store can't be listed.
+    async fn check_chain(&mut self, group: GroupId, chain: &Chain) -> BackupResult<()> {
+        let (backup, mut segments) = (self.backup, Vec::new());
+        if chain.pages.first().is_some_and(|first| self.parts.insert((first.clone(), 0))) {
+            self.bytes += chain.page_bytes;
+            segments = self.note(backup.check_base(group, chain).await).unwrap_or_default();
+        }
+        let mut reads = Vec::new();
+        for chunk in &chain.chunks {
+            if self.parts.insert((chunk.object.clone(), chunk.position)) {
+                self.bytes += chunk.bytes;
+                match self.is_quick {
+                    true => self.look_for(backup.cluster, backup.name(&chunk.object)).await?,
+                    false => reads.push(backup.check_chunk(group, chain, chunk)),
+                }
+            }
+        }
+        let mut reads = stream::iter(reads).buffered(REQUESTS_AT_ONCE);
+        while let Some(read) = reads.next().await {
+            segments.extend(self.note(read).unwrap_or_default());
+        }
+        segments.retain(|segment| self.segments.insert(segment.name));
+        let mut reads = Vec::new();
+        for segment in &segments {
+            self.bytes += segment.index_range().end;
+            match self.is_quick {
+                true => self.look_for(segment.name.cluster, segment.name.to_string()).await?,
+                false => reads.push(backup.check_segment(segment)),
+            }
+        }
+        let mut reads = stream::iter(reads).buffered(SEGMENTS_AT_ONCE);
+        while let Some(read) = reads.next().await {
+            self.note(read);
+        }
+        Ok(())
+    }
+
+    async fn look_for(&mut self, cluster: ClusterId, name: String) -> BackupResult<()> {
+        if !self.objects.contains_key(&cluster) {
+            let listed = self.backup.store.list(&cluster.0.to_string(), Some).await?;
+            self.objects.insert(cluster, listed.into_iter().collect());
+        }
+        if !self.objects[&cluster].contains(&name) {
+            self.note::<()>(Err(StoreError::NotFound(name).into()));
+        }
+        Ok(())
+    }
+
     fn note<T>(&mut self, result: BackupResult<T>) -> Option<T> {
-        result.map_err(|error| self.faults.insert(error.to_string())).ok()
+        let note = |error: BackupError| {
+            self.faults.entry(error.to_string()).or_insert(self.sequence);
+        };
+        result.map_err(note).ok()
     }
 }
 

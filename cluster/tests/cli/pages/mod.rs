@@ -4,7 +4,8 @@
 //! directory, page after page and with nothing reset in between, unless a second word, which is not
 //! rendered, names a requirement:
 //!
-//! - `0.1` or `secure`: the block runs against a cluster of that release, or with TLS;
+//! - `0.1`, `secure` or `backup`: the block runs against a cluster of its own: of that release, with
+//!   TLS, or one that the page destroys;
 //! - `build` (the source tree and minutes of time), `hosts` (several machines) or `containers`: the
 //!   block does not run, but our programs must accept its arguments.
 //!
@@ -32,6 +33,9 @@ const OLD: &str = "0.1";
 
 /// Marks blocks that need a cluster with TLS, and so a folder of their own.
 const SECURE: &str = "secure";
+
+/// Marks blocks that delete their cluster's data.
+const BACKUP: &str = "backup";
 
 /// Third-party commands, which are not checked in blocks that don't run.
 const OTHERS: [&str; 5] = ["apt-get", "export", "podman", "kubectl", "bash"];
@@ -98,6 +102,11 @@ fn a_secure_cluster_is_as_its_page_shows_it() {
     run_marked(&Sandbox::new(None), SECURE);
 }
 
+#[test]
+fn restores_and_a_recovery_are_as_their_page_shows_them() {
+    run_marked(&Sandbox::new(None), BACKUP);
+}
+
 fn run_marked(sandbox: &Sandbox, mark: &str) {
     let blocks = all_blocks();
     let run: Vec<&Block> =
@@ -111,7 +120,8 @@ fn run_marked(sandbox: &Sandbox, mark: &str) {
 #[test]
 fn commands_that_cannot_run_here_have_valid_arguments() {
     let blocks = all_blocks();
-    let runs = |block: &Block| ["", OLD, SECURE, "http", "sql"].contains(&block.needs.as_str());
+    let runs =
+        |block: &Block| ["", OLD, SECURE, BACKUP, "http", "sql"].contains(&block.needs.as_str());
     let marked = blocks.iter().filter(|block| block.is_shell() && !runs(block));
     let mut rejected = Vec::new();
     for block in marked {

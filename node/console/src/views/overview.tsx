@@ -3,6 +3,7 @@
 import { useGet } from "../api";
 import { bytes, count } from "../format";
 import { type Columns, Loaded, Table } from "../table";
+import { Backup } from "./backup";
 import { Integrity } from "./integrity";
 import { LatencyTargets } from "./latency";
 import { TrafficPlots } from "./traffic";
@@ -61,6 +62,7 @@ export function Overview() {
           )}
         </Loaded>
       </section>
+      <Backup />
       <Integrity />
     </>
   );

@@ -31,6 +31,10 @@ pub(super) enum StoreFiles {
     NeedsEmptyLog,
 }
 
+pub(super) fn has_store(path: &Path) -> bool {
+    path.join(CURRENT_FILE).is_file()
+}
+
 /// Classifies the directory of a store.
 ///
 /// # Errors

@@ -83,6 +83,12 @@ struct Store {
 }
 
 impl RocksEngine {
+    /// Whether the directory has a store.
+    #[must_use]
+    pub fn exists(path: &Path) -> bool {
+        files::has_store(path)
+    }
+
     /// Opens the store in the directory `path`, or creates one if there is none.
     ///
     /// # Errors

@@ -1,4 +1,4 @@
-//! Tests a claim of docs/operating/copies.md: a stopped cluster can be copied as a whole, and the
+//! Tests a claim of docs/operating/backup.md: a stopped cluster can be copied as a whole, and the
 //! copy started on other hosts.
 
 use std::collections::BTreeSet;

@@ -6,6 +6,7 @@
 //! file, and what follows `|` is a comment. `golden.rs` reads all the files.
 
 mod access;
+mod backup;
 mod blocks;
 mod events;
 mod files;

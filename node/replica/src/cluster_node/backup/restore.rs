@@ -173,7 +173,7 @@ impl ClusterNode {
     async fn take_store(self: &Arc<Self>, url: &str) -> StepResult<()> {
         let metadata = self.linearizable_metadata().await?;
         if metadata.level() < FeatureLevel::OBJECT_STORE {
-            return Err(refused("a restore needs feature level 9; run `quipu cluster finalize`"));
+            return Err(refused("a restore needs feature level 9; run `quipu upgrade finalize`"));
         }
         match (metadata.settings().object_store(), url) {
             (None, "") => Err(refused("this cluster has no object store; name one with --from")),

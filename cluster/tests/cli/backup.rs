@@ -1,0 +1,173 @@
+//! The tier, restores and recovery of real nodes, with a directory as the object store.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
+
+use crate::integrity::{search, until};
+use crate::local::LocalCluster;
+
+const TIERED: [&str; 2] = ["remote.storage.enable=true", "local.retention.ms=0"];
+const FLIGHT: &str = "13b17c6a-4a4b-5c72-af24-415fea12ec96";
+
+/// A cluster whose backup goes to `store` in that folder.
+fn with_store(folder: &Path, nodes: u16) -> (LocalCluster, PathBuf) {
+    let (local, store) = (LocalCluster::with_nodes(folder, nodes), folder.join("store"));
+    local.succeed(&["backup", "enable", store.to_str().unwrap()], "");
+    local.succeed(&["cluster", "set", "backup.interval.ms=200"], "");
+    (local, store)
+}
+
+/// Returns when the nodes have none of the topic's records.
+fn tier(local: &LocalCluster, topic: &str) {
+    local.succeed(&["topic", "set", topic, TIERED[0], TIERED[1]], "");
+    until(|| {
+        let status = local.succeed(&["backup", "now", "-o", "json"], "");
+        let status: Value = serde_json::from_str(&status).unwrap();
+        let found = status["topics"].as_array().unwrap().iter().find(|it| it["topic"] == topic);
+        found.is_some_and(|it| it["remote_bytes"] != 0 && it["local_bytes"] == 0)
+    });
+}
+
+fn words(command: &str) -> Vec<&str> {
+    command.split(' ').collect()
+}
+
+#[test]
+fn every_kind_of_read_is_the_same_from_the_tier_and_after_a_restore() {
+    let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (local, store) = with_store(folder.path(), 1);
+    let settings = "--set events=indexed --set keys=indexed --set ids=unique";
+    local.succeed(&words(&format!("topic create flights -p 2 {settings}")), "");
+    let events = local.succeed(&["demo", "--print-events"], "");
+    let append = words("append flights --cloudevents --key-path .subject");
+    local.succeed(&append, &events);
+    let reads = [
+        "read flights -p 0".to_owned(),
+        "read flights -p 1 --from event@2013-01-04 -n 3".to_owned(),
+        "read flights -p 1 --where data.dep_delay_min>200".to_owned(),
+        "read flights --key N730MQ --backward".to_owned(),
+        "state flights --key N730MQ --at 2013-01-04".to_owned(),
+        format!("get {FLIGHT}"),
+        format!("trace {FLIGHT}"),
+    ];
+    let read_all = |local: &LocalCluster| reads.each_ref().map(|it| local.succeed(&words(it), ""));
+    let before = read_all(&local);
+    assert!(before.iter().all(|printed| !printed.is_empty()));
+    tier(&local, "flights");
+    assert!(read_all(&local) == before);
+
+    drop(local);
+    let restored = LocalCluster::start(other.path());
+    restored.succeed(&["restore", "--from", store.to_str().unwrap()], "");
+    until(|| restored.run(&["get", FLIGHT], "").status.success());
+    until(|| restored.run(&["trace", FLIGHT], "").status.success());
+    // It knows the ids too.
+    restored.succeed(&append, &events);
+    assert!(read_all(&restored) == before);
+}
+
+#[test]
+fn a_tiered_topic_is_compacted_and_no_restore_undoes_an_erasure() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, _) = with_store(folder.path(), 1);
+    local.succeed(&["topic", "create", "people"], "");
+    local.succeed(&["append", "people", "-K", ":"], "ada:MARKED\nbob:1\nbob:2\n");
+    tier(&local, "people");
+    local.succeed(&words("topic set people cleanup.policy=compact max.compaction.lag.ms=1"), "");
+    let read = |topic| local.succeed(&["read", topic, "-f", "%s,"], "");
+    until(|| read("people") == "MARKED,2,");
+
+    let now = local.succeed(&["backup", "now"], "");
+    let moment = now.trim().rsplit(' ').next().unwrap();
+    local.succeed(&words("erase people --key ada --yes --now --within 60"), "");
+    local.succeed(&["restore", "--topic", "people", "--as", "before", "--at", moment], "");
+    assert_eq!([read("people"), read("before")], ["2,", "2,"]);
+}
+
+#[test]
+fn an_erased_key_leaves_the_store_with_the_window() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, store) = with_store(folder.path(), 1);
+    local.succeed(&["topic", "create", "people"], "");
+    local.succeed(&["append", "people", "-K", ":"], "ada:MARKED\nbob:KEPT\n");
+    tier(&local, "people");
+    local.succeed(&words("erase people --key ada --yes --now --within 60"), "");
+    assert!(!search(&store, "MARKED").is_empty());
+    local.succeed(&["cluster", "set", "backup.window.ms=2000"], "");
+    until(|| search(folder.path(), "MARKED").is_empty());
+    assert_eq!(local.succeed(&["read", "people", "-f", "%s,"], ""), "KEPT,");
+    local.succeed(&["backup", "verify"], "");
+}
+
+#[test]
+fn without_its_store_a_node_appends_and_a_consumer_keeps_its_position() {
+    let folder = tempfile::tempdir().unwrap();
+    let ((local, store), away) = (with_store(folder.path(), 1), folder.path().join("away"));
+    local.succeed(&["topic", "create", "orders"], "");
+    local.succeed(&["append", "orders"], "a\nb\n");
+    tier(&local, "orders");
+    local.succeed(&["cluster", "down"], "");
+    fs::rename(&store, &away).unwrap();
+    local.succeed(&["cluster", "up"], "");
+
+    local.succeed(&["append", "orders"], "c\n");
+    let consumer = local.spawn(&words("consume orders --group billing -n 3 -f %s,"));
+    let health = || String::from_utf8(local.run(&["cluster", "health"], "").stdout).unwrap();
+    until(|| health().contains("store_failing"));
+    assert!(local.fail(&words("backup now --within 1s"), "").contains("is it mounted"));
+    fs::rename(&away, &store).unwrap();
+    assert_eq!(consumer.wait_with_output().unwrap().stdout, b"a,b,c,");
+    local.succeed(&["backup", "now"], "");
+}
+
+#[test]
+fn the_golden_backup_restores_with_its_rules_settings_and_offsets() {
+    let folder = tempfile::tempdir().unwrap();
+    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/backup/tests/golden");
+    let (local, store) = (LocalCluster::start(folder.path()), folder.path().join("store"));
+    assert!(Command::new("cp").arg("-r").arg(golden).arg(&store).status().unwrap().success());
+    let restore = ["restore", "--from", store.to_str().unwrap()];
+    // The second one finds its work done.
+    assert_eq!(local.succeed(&restore, ""), local.succeed(&restore, ""));
+    let read = local.succeed(&words("consume orders --group billing -n 2 -f %o=%s,"), "");
+    assert_eq!(read, "1=paid,2=shipped,");
+    local.succeed(&words("append orders --key order-7 --expect-version 3"), "returned\n");
+    assert!(local.succeed(&["acl", "ls"], "").contains("ada"));
+    assert!(local.succeed(&["cluster", "settings"], "").contains("4242"));
+    let refusal = local.fail(&["restore", "--topic", "orders"], "");
+    assert!(refusal.contains("topic orders exists"), "{refusal}");
+}
+
+#[test]
+fn a_recovery_needs_consent_and_keeps_the_lost_nodes_out() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::with_nodes(folder.path(), 3);
+    local.succeed(&["topic", "create", "orders"], "");
+    local.succeed(&["append", "orders"], "a\n");
+    let read = || local.succeed(&words("read orders --node 1 -f %s,"), "");
+    assert_eq!(read(), "a,");
+    let recover = |data: &str, more: &[&str]| {
+        let mut command =
+            Command::new(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
+        command.args(["--recover", "--node-id", "1", "--data-dir"]).arg(folder.path().join(data));
+        let output = command.args(more).output().unwrap();
+        (output.status.success(), String::from_utf8(output.stderr).unwrap())
+    };
+    assert!(recover("quipu", &["--yes"]).1.contains("no data directory"));
+    assert!(recover("quipu/node-1/data", &["--yes"]).1.contains("must be stopped"));
+    local.succeed(&["cluster", "down"], "");
+    assert!(recover("quipu/node-1/data", &[]).1.contains("nothing was changed"));
+    assert!(recover("quipu/node-1/data", &["--yes"]).0);
+
+    // Nodes 2 and 3 return with their data, and are a majority of the old members.
+    local.run(&["cluster", "up"], "");
+    let survivor = |command: &str, input| {
+        local.succeed(&words(&format!("{command} --nodes {}", local.address())), input)
+    };
+    survivor("append orders", "b\n");
+    assert_eq!(survivor("read orders -f %s,", ""), "a,b,");
+    assert_eq!(survivor("node ls -o json", "").lines().count(), 1);
+}

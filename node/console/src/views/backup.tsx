@@ -1,0 +1,77 @@
+// The backup's age and window, and each topic's bytes on the nodes and in the object store.
+
+import { send, useLoad } from "../api";
+import { bytes, count, duration } from "../format";
+import { type Columns, Failure, Table } from "../table";
+
+interface TopicStorage {
+  topic: string;
+  is_tiered: boolean;
+  local_bytes: number;
+  remote_bytes: number;
+}
+
+interface Status {
+  store: string;
+  now_ms: number;
+  since_ms: number | null;
+  through_ms: number | null;
+  problems: string[];
+  topics: TopicStorage[];
+  deleted: { topic: string }[];
+}
+
+const TOPICS_MAX = 20;
+
+const COLUMNS: Columns<TopicStorage> = {
+  Topic: (topic) => topic.topic,
+  Tier: (topic) => (topic.is_tiered ? "on" : "off"),
+  "Local#": (topic) => bytes(topic.local_bytes),
+  "Remote#": (topic) => bytes(topic.remote_bytes),
+};
+
+const load = (signal: AbortSignal) =>
+  send<Status>("GET", "/v1/backup", { signal, parseJson: JSON.parse });
+
+export function Backup() {
+  const { data, error } = useLoad("backup", load, 3_000);
+  return (
+    <section>
+      <h2>Backup and tiered storage</h2>
+      {error && <Failure error={error} />}
+      {data?.store === "" && (
+        <p class="dim">
+          This cluster has no backup. Run <code>quipu backup enable</code>.
+        </p>
+      )}
+      {data?.store && <Details {...data} />}
+    </section>
+  );
+}
+
+function Details({ store, now_ms, since_ms, through_ms, problems, topics, deleted }: Status) {
+  const size = (topic: TopicStorage) => Math.max(topic.local_bytes, topic.remote_bytes);
+  const largest = [...topics].sort((a, b) => size(b) - size(a)).slice(0, TOPICS_MAX);
+  const names = deleted.slice(-TOPICS_MAX).map(({ topic }) => topic);
+  return (
+    <>
+      <p>
+        <b class={problems.length || through_ms === null ? "warning" : "good"}>
+          {through_ms === null
+            ? "The first backup is not complete."
+            : `The backup is ${duration(Math.max(0, now_ms - through_ms))} old.`}
+        </b>{" "}
+        {since_ms !== null && `A restore can go back to ${new Date(since_ms).toLocaleString()}. `}
+        The store is <code>{store}</code>.
+      </p>
+      {problems.map((problem) => (
+        <p class="warning">{problem}</p>
+      ))}
+      <Table rows={largest} columns={COLUMNS} />
+      {topics.length > TOPICS_MAX && (
+        <p class="dim">These are the largest of {count(topics.length)} topics.</p>
+      )}
+      {names.length > 0 && <p class="dim">Deleted, and restorable: {names.join(", ")}</p>}
+    </>
+  );
+}

@@ -1,0 +1,188 @@
+"""Under load, kills the S3 server and nodes, deletes all data directories, and restores."""
+
+from __future__ import annotations
+
+import json
+import random
+import shutil
+import subprocess
+import threading
+import time
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+
+from cluster import NODES, Cluster
+from processes import Failed
+from seaweed import KEY, SECRET, STORE, Seaweed, wait
+
+SMALL_CHECKPOINTS = ["--set", "checkpoint.bytes=262144", "--set", "keys=indexed"]
+TIERED = ["--set", "remote.storage.enable=true", "--set", "local.retention.bytes=300000"]
+TOPICS = {"tiered": [*SMALL_CHECKPOINTS, *TIERED], "local": SMALL_CHECKPOINTS}
+PARTITIONS = 2
+GROUP = "billing"
+RECORDS_AT_ONCE = 100
+# An append that waited for the store would wait for the whole outage.
+APPEND_SECONDS_MAX = 15
+
+#: A record's topic, partition and offset.
+Place = tuple[str, int, int]
+
+
+@dataclass(frozen=True)
+class Written:
+    key: str
+    value: str
+    began_ms: float
+    acknowledged_ms: float
+
+
+class Load(threading.Thread):
+    """Appends to all partitions in turn, and remembers what is acknowledged."""
+
+    def __init__(self, binaries: Path, cluster: Cluster) -> None:
+        super().__init__()
+        self._command = [str(binaries / "quipu"), "--nodes", cluster.addresses, "append"]
+        self._stop_now = threading.Event()
+        self.written: dict[Place, Written] = {}
+        self.error: str | None = None
+
+    def __enter__(self) -> Load:
+        self.start()
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._stop_now.set()
+        self.join()
+
+    def run(self) -> None:
+        choices = random.Random(1)
+        while not self._stop_now.wait(0.05) and self.error is None:
+            topic, key = choices.choice(list(TOPICS)), f"key-{choices.randrange(20)}"
+            values = [choices.randbytes(250).hex() for _ in range(RECORDS_AT_ONCE)]
+            command = [*self._command, topic, "--key", key, "--delivery-timeout=20s", "-o", "json"]
+            began_ms = now_ms()
+            ran = subprocess.run(command, input="\n".join(values), capture_output=True, text=True)
+            if ran.returncode != 0:
+                self.error = ran.stderr
+                return
+            [(partition, offsets)] = json.loads(ran.stdout)["partitions"].items()
+            for offset, value in enumerate(values, offsets["first"]):
+                self.written[topic, int(partition), offset] = Written(
+                    key, value, began_ms, now_ms()
+                )
+
+
+def run(binaries: Path, weed: Path, folder: Path, outage_seconds: int) -> None:
+    for name in ("lost", "newest", "earlier"):
+        (folder / name).mkdir()
+    with Seaweed(weed, folder / "s3") as s3:
+        with (
+            Cluster(binaries, folder / "lost") as cluster,
+            Load(binaries, prepare(cluster)) as load,
+        ):
+            cluster.quipu("backup", "enable", STORE)
+            wait("records that only the store has", lambda: is_tiered(cluster))
+            cluster.quipu("consume", "tiered", "--group", GROUP, "-n", 500)
+            offsets = group_offsets(cluster)
+            survive_outage(cluster, s3, load, outage_seconds)
+            earlier_ms = int(now_ms())
+            for node in range(1, NODES + 1):
+                cluster.kill(node)
+                time.sleep(3)
+                cluster.start(node)
+                cluster.wait()
+            cluster.quipu("backup", "now")
+            time.sleep(3)
+            safe_ms = status(cluster)["through_ms"]
+            check(load.error is None, f"an append has failed: {load.error}")
+            for node in range(1, NODES + 1):
+                cluster.kill(node)
+                shutil.rmtree(cluster.folder / f"node-{node}")
+        print(cluster.quipu("backup", "verify", STORE), end="")
+        lost_id = json.loads(cluster.quipu("backup", "verify", STORE, "-o", "json"))["cluster_id"]
+        moment = datetime.fromtimestamp(earlier_ms / 1_000, UTC).isoformat()
+        for name, at in [("newest", []), ("earlier", ["--at", moment])]:
+            with Cluster(binaries, folder / name) as cluster:
+                words = ["restore", "--from", STORE, "--cluster", lost_id, *at, "-o", "json"]
+                at_ms = json.loads(cluster.quipu(*words))["at_ms"]
+                check(at_ms == earlier_ms if at else at_ms >= safe_ms, f"it is as of {at_ms}")
+                count = compare(cluster, load.written, at_ms, is_newest=not at)
+                check(group_offsets(cluster) == offsets, "the group has other offsets")
+                print(f"restored the {name} moment: {count} records at their offsets, lost 0")
+    for log in folder.glob("*/node-*.log"):
+        check(not any(it in log.read_text() for it in (KEY, SECRET)), f"{log} has credentials")
+
+
+def prepare(cluster: Cluster) -> Cluster:
+    for topic, settings in TOPICS.items():
+        cluster.quipu("topic", "create", topic, "--partitions", PARTITIONS, *settings)
+    cluster.quipu("cluster", "set", "backup.interval.ms=2000")
+    return cluster
+
+
+def survive_outage(cluster: Cluster, s3: Seaweed, load: Load, seconds: int) -> None:
+    s3.kill()
+    began_ms = now_ms()
+    wait("health to report the store", lambda: "store_failing" in health(cluster), 40)
+    time.sleep(max(0, seconds - (now_ms() - began_ms) / 1_000))
+    during = [it for it in list(load.written.values()) if it.began_ms > began_ms]
+    check(bool(during) and load.error is None, f"appends stop without the store: {load.error}")
+    slowest = max(it.acknowledged_ms - it.began_ms for it in during) / 1_000
+    check(slowest < APPEND_SECONDS_MAX, f"an append took {slowest:.0f} s without the store")
+    s3.start()
+    cluster.quipu("backup", "now")
+    wait("health to forget the store", lambda: "store_failing" not in health(cluster), 40)
+    print(f"{seconds} s without the store: {len(during)} records, each within {slowest:.1f} s")
+
+
+def compare(cluster: Cluster, written: dict[Place, Written], at_ms: int, is_newest: bool) -> int:
+    """Returns the number of records. Only the last append may be unknown: it got no answer."""
+    found: dict[Place, tuple[str, str]] = {}
+    for topic in TOPICS:
+        for record in map(json.loads, cluster.quipu("read", topic, "-o", "json").splitlines()):
+            found[topic, record["partition"], record["offset"]] = (record["key"], record["value"])
+    unknown = len(found.keys() - written.keys())
+    check(unknown <= RECORDS_AT_ONCE * is_newest, f"{unknown} records were never acknowledged")
+    for place, record in written.items():
+        if place in found:
+            check(found[place] == (record.key, record.value), f"{place} has another record")
+            check(is_newest or record.began_ms <= at_ms, f"{place} is after the moment")
+        else:
+            check(record.acknowledged_ms >= at_ms, f"{place} is lost")
+    for topic in TOPICS:
+        of_key = [it[1] for place, it in found.items() if (place[0], it[0]) == (topic, "key-7")]
+        by_key = cluster.quipu("read", topic, "--key", "key-7", "--format", r"%s\n").split()
+        check(by_key == of_key, f"a read by key of {topic} differs")
+    return len(found)
+
+
+def status(cluster: Cluster) -> Any:
+    return json.loads(cluster.quipu("backup", "status", "-o", "json"))
+
+
+def is_tiered(cluster: Cluster) -> bool:
+    topics = status(cluster)["topics"]
+    return any(it["is_tiered"] and it["remote_bytes"] > 2 * it["local_bytes"] for it in topics)
+
+
+def health(cluster: Cluster) -> str:
+    try:
+        return cluster.quipu("cluster", "health", "-o", "json")
+    except Failed as report:
+        return str(report)
+
+
+def group_offsets(cluster: Cluster) -> dict[int, int]:
+    group = json.loads(cluster.quipu("group", "describe", GROUP, "-o", "json"))
+    return {it["partition"]: it["offset"] for it in group["offsets"]}
+
+
+def check(holds: bool, fault: str) -> None:
+    if not holds:
+        raise Failed(fault)
+
+
+def now_ms() -> float:
+    return time.time() * 1_000
