@@ -135,7 +135,13 @@ impl Backup {
 /// The moment through which a manifest has all groups; `None` if it lacks one.
 #[must_use]
 pub fn through_ms(manifest: &Manifest) -> Option<u64> {
-    manifest.groups.iter().map(|group| group.through_ms).min().filter(|ms| *ms > 0)
+    Some(manifest.through_ms).filter(|ms| *ms > 0)
+}
+
+/// The newest moment of the group that is furthest behind, unless another one has a gap there.
+pub fn common_ms<'a>(mut groups: impl Iterator<Item = &'a GroupBackup> + Clone) -> Option<u64> {
+    let ms = groups.clone().map(|group| group.through_ms).min()?;
+    groups.all(|group| group.gap_ms < ms).then_some(ms)
 }
 
 #[must_use]

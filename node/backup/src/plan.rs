@@ -18,7 +18,9 @@ use quipu_proto::v1::RestoreRequest;
 
 use crate::cuts::Causes;
 use crate::history::{History, Timeline};
-use crate::{Backup, BackupError, BackupResult, Entry, Moment, REQUESTS_AT_ONCE, through_ms};
+use crate::{
+    Backup, BackupError, BackupResult, Entry, Moment, REQUESTS_AT_ONCE, common_ms, through_ms,
+};
 
 /// So few that a commit is within its limits whatever their metadata.
 const OFFSETS_PER_COMMIT: usize = 200;
@@ -232,7 +234,7 @@ fn newest_ms(latest: &Manifest, topic: &str) -> BackupResult<u64> {
     let newest_ms = if topic.is_empty() {
         through_ms(latest)
     } else if needed.clone().any(|group| group.topic == topic) {
-        needed.map(|group| group.through_ms).min()
+        common_ms(needed).or(through_ms(latest))
     } else {
         latest.deleted.iter().rfind(|deleted| deleted.topic == topic).map(|it| it.through_ms)
     };

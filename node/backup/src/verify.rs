@@ -54,7 +54,7 @@ impl Backup {
         progress: impl Fn(u64) + Send + Sync,
     ) -> BackupResult<Verified> {
         let incomplete = || BackupError::Missing("its first backup is not complete".to_owned());
-        let latest = self.latest().await?.ok_or_else(incomplete)?;
+        let latest = self.latest().await?.filter(|it| it.since_ms > 0).ok_or_else(incomplete)?;
         let through_ms = through_ms(&latest).ok_or_else(incomplete)?;
         let mut walk = Walk {
             backup: self,

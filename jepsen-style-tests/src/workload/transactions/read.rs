@@ -86,10 +86,16 @@ impl TransactionWorkload {
                         max_bytes: 8 << 20,
                         ..FetchOptions::default()
                     };
-                    let fetched =
-                        client.fetch(topic, placed.partition, log.offset, options).await?;
-                    let end = fetched.next_offset;
-                    ensure!(end == log.high_watermark, "{partition:?} is held back at {end}");
+                    let fetch =
+                        |offset| client.fetch(topic, placed.partition, offset, options.clone());
+                    let mut fetched = fetch(log.offset).await?;
+                    // A fetch ends where the tiered records do.
+                    while fetched.next_offset != log.high_watermark {
+                        let (end, more) = (fetched.next_offset, fetch(fetched.next_offset).await?);
+                        ensure!(more.next_offset > end, "{partition:?} is held back at {end}");
+                        fetched.records.extend(more.records);
+                        fetched.next_offset = more.next_offset;
+                    }
                     let read = read_of(partition, log.offset, &fetched);
                     logs.extend((topic != JOURNAL).then(|| (partition, read.records.clone())));
                     self.observed.borrow_mut().reads.push(read);

@@ -92,7 +92,8 @@ impl ClusterNode {
         let (node, request) = (self.clone(), request.clone());
         self.spawn(async move {
             let is_followed = |it: &Running| {
-                it.progress.same_channel(&progress) && it.asked.elapsed() <= limits::RESTORE_ABANDONED_AFTER
+                it.progress.same_channel(&progress)
+                    && it.asked.elapsed() <= limits::RESTORE_ABANDONED_AFTER
             };
             let abandoned = async {
                 while node.backup.restores.0.lock().as_ref().is_some_and(is_followed) {
@@ -102,7 +103,9 @@ impl ClusterNode {
             tokio::select! {
                 biased;
                 () = abandoned => {}
-                result = Box::pin(node.run_restore(&request, &progress)) => drop(progress.send_replace(result)),
+                result = Box::pin(node.run_restore(&request, &progress)) => {
+                    drop(progress.send_replace(result));
+                }
             }
         });
         running

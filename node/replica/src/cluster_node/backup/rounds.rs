@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use node_backup::{Backup, Collector, group_in, through_ms};
+use node_backup::{Backup, Collector, common_ms, group_in, through_ms};
 use node_core::ids::GroupId;
 use node_core::metadata::MetadataState;
 use quipu_proto::peer::v1::backup_request::Step;
 use quipu_proto::peer::v1::{self as pb, GroupBackup, Manifest};
 use quipu_proto::v1;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::{StepResult, failed};
 use crate::cluster_node::ClusterNode;
@@ -65,12 +65,13 @@ impl ClusterNode {
             let is_changed = |it: &Arc<MetadataState>| {
                 Duration::from_millis(it.settings().backup_interval_ms()) != interval
             };
+            let next = if is_complete { began + interval } else { next };
             sleep(limits::BACKUP_PAUSE_MIN).await;
             tokio::select! {
                 biased;
                 () = rounds.wanted.notified() => {}
                 _ = settings.wait_for(is_changed) => {}
-                () = sleep(if is_complete { interval.saturating_sub(began.elapsed()) } else { next - Instant::now() }) => {}
+                () = sleep_until(next) => {}
             }
         }
     }
@@ -231,6 +232,7 @@ fn groups_of(metadata: &MetadataState, latest: &Manifest) -> Vec<GroupBackup> {
 
 /// Sets the window, the deleted topics and the erasures.
 fn complete(next: &mut Manifest, latest: &Manifest, metadata: &MetadataState, oldest: (u64, u64)) {
+    next.through_ms = common_ms(next.groups.iter()).unwrap_or(latest.through_ms);
     if next.since_ms == 0 && through_ms(next).is_some_and(|ms| ms >= latest.finished_ms) {
         next.since_ms = latest.finished_ms;
     }

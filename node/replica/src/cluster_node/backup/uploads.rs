@@ -158,7 +158,9 @@ impl ClusterNode {
         chain.end = chain.end.max(reached);
         chain.chunks.extend(chunks);
         // After a gap, only moments after this round can be restored.
-        if old.is_some() && reached >= end {
+        if old.is_none() {
+            group.gap_ms = round.started_ms;
+        } else if reached >= end {
             group.through_ms = round.started_ms;
         }
         self.renew_base(replica, &chain, round.sequence, round.started_ms);
