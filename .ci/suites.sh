@@ -10,7 +10,7 @@ readonly SUITES=(
   "client-packages  100  ^client/(python|typescript)/"
   "fuzz              90  ^(node/(fuzz|kafka|storage)/|lib/tls/|scripts/fuzz)"
   "kafka-compare     30  ^(node/kafka|scripts/kafka)/"
-  "s3               130  ^(node/(objects|backup)/|node/replica/src/.*(archive|backup)|scripts/backup/)"
+  "s3               130  ^(node/objects/|(node|scripts)/.*(archive|backup))"
   "power-cuts       100  ^node/storage/"
   "upgrade-acting   150  ^(node/(core|storage|replica)|cluster/src/upgrade)/"
   "checkers          20  ^jepsen-style-tests/src/checkers/"

@@ -9,7 +9,7 @@ use node::env::random_uuid;
 use node::storage::identity::{ExpectedIdentity, NodeIdentity};
 use node::storage::rocks::{RocksEngine, RocksOptions};
 use node::storage::segments::{Directory, SegmentEngine, SegmentOptions};
-use node_core::ids::{ClusterId, NodeLabel, NodeUuid};
+use node_core::ids::{NodeLabel, NodeUuid};
 use node_replica::recovery::Survivor;
 
 pub(crate) fn run(config: &NodeConfig, yes: bool) -> anyhow::Result<()> {
@@ -37,7 +37,6 @@ pub(crate) fn run(config: &NodeConfig, yes: bool) -> anyhow::Result<()> {
         let answer = io::stdin().lines().next().transpose()?.unwrap_or_default();
         ensure!(answer.trim() == "recover", "nothing was changed");
     }
-    let cluster = ClusterId(random_uuid());
-    survivor.recover(cluster)?;
+    let cluster = survivor.recover()?;
     Ok(writeln!(stdout, "recovered as cluster {}; start the node as usual", cluster.0)?)
 }

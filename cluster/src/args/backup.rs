@@ -51,7 +51,7 @@ pub(crate) struct RestoreArgs {
     /// The name that this topic gets [default: its own]
     #[arg(long = "as", value_name = "NAME", requires = "topic")]
     pub(crate) new_name: Option<String>,
-    /// The cluster that has made the backup, if the store has several; the start of its id is enough
+    /// The cluster whose backup is read, if the store has several; the start of its id is enough
     #[arg(long, value_name = "ID")]
     pub(crate) cluster: Option<String>,
 }

@@ -49,6 +49,7 @@ pub(super) async fn restore(global: &GlobalArgs, args: RestoreArgs) -> anyhow::R
     let request = RestoreRequest { store, cluster_id, at_ms: at, topic, new_name };
     let (admin, bar) = (connect(global).await?.admin(), live::progress(None));
     let mut told_at = Instant::now();
+    note("restoring; if this is interrupted, the same command goes on");
     let progress = loop {
         let progress = admin.restore(&request).await?;
         if progress.done {
@@ -72,12 +73,12 @@ pub(super) async fn restore(global: &GlobalArgs, args: RestoreArgs) -> anyhow::R
     }
     progress.notes.iter().for_each(|text| note(text));
     let RestoreProgress { at_ms, topics, partitions, groups, .. } = progress;
-    let what = match &topics[..] {
-        [topic] => format!("topic {topic}"),
-        topics => format!("{} topics", topics.len()),
+    let (what, count) = match &topics[..] {
+        [topic] if !request.topic.is_empty() => (format!("topic {topic}"), String::new()),
+        topics => ("the cluster".to_owned(), format!("topics: {}, ", topics.len())),
     };
     print_line(&format!(
-        "restored {what} as of {}; partitions: {partitions}, groups: {groups}",
+        "restored {what} as of {}; {count}partitions: {partitions}, groups: {groups}",
         Moment(at_ms)
     ))
 }

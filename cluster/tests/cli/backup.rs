@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::integrity::{search, until};
-use crate::local::LocalCluster;
+use crate::local::{LocalCluster, free_port};
 
 const TIERED: [&str; 2] = ["remote.storage.enable=true", "local.retention.ms=0"];
 const FLIGHT: &str = "13b17c6a-4a4b-5c72-af24-415fea12ec96";
@@ -124,6 +124,24 @@ fn without_its_store_a_node_appends_and_a_consumer_keeps_its_position() {
 }
 
 #[test]
+fn a_missing_segment_is_reported_by_health_and_by_a_quick_verification() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, store) = with_store(folder.path(), 1);
+    local.succeed(&["topic", "create", "orders"], "");
+    local.succeed(&["append", "orders"], "MARKED\n");
+    tier(&local, "orders");
+    local.succeed(&["backup", "verify", "--quick"], "");
+    let is_segment = |path: &PathBuf| path.iter().any(|part| part == "segments");
+    fs::remove_file(search(&store, "MARKED").into_iter().find(is_segment).unwrap()).unwrap();
+    local.fail(&["backup", "verify", "--quick"], "");
+    let mut reader = local.spawn(&["read", "orders"]);
+    let health = || String::from_utf8(local.run(&["cluster", "health"], "").stdout).unwrap();
+    until(|| health().contains("store_damaged"));
+    drop(reader.kill());
+    assert_eq!(reader.wait_with_output().unwrap().stdout, b"");
+}
+
+#[test]
 fn the_golden_backup_restores_with_its_rules_settings_and_offsets() {
     let folder = tempfile::tempdir().unwrap();
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../node/backup/tests/golden");
@@ -149,9 +167,9 @@ fn a_recovery_needs_consent_and_keeps_the_lost_nodes_out() {
     local.succeed(&["append", "orders"], "a\n");
     let read = || local.succeed(&words("read orders --node 1 -f %s,"), "");
     assert_eq!(read(), "a,");
+    let quipud = Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud");
     let recover = |data: &str, more: &[&str]| {
-        let mut command =
-            Command::new(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
+        let mut command = Command::new(&quipud);
         command.args(["--recover", "--node-id", "1", "--data-dir"]).arg(folder.path().join(data));
         let output = command.args(more).output().unwrap();
         (output.status.success(), String::from_utf8(output.stderr).unwrap())
@@ -163,11 +181,29 @@ fn a_recovery_needs_consent_and_keeps_the_lost_nodes_out() {
     assert!(recover("quipu/node-1/data", &["--yes"]).0);
 
     // Nodes 2 and 3 return with their data, and are a majority of the old members.
-    local.run(&["cluster", "up"], "");
+    let mut up = local.spawn(&["cluster", "up"]);
+    let address = local.address();
+    until(|| local.run(&["topic", "ls", "--nodes", &address], "").status.success());
     let survivor = |command: &str, input| {
-        local.succeed(&words(&format!("{command} --nodes {}", local.address())), input)
+        local.succeed(&words(&format!("{command} --nodes {address}")), input)
     };
     survivor("append orders", "b\n");
     assert_eq!(survivor("read orders -f %s,", ""), "a,b,");
     assert_eq!(survivor("node ls -o json", "").lines().count(), 1);
+    drop(up.kill());
+    up.wait().unwrap();
+
+    ["2", "3"].into_iter().for_each(|node| drop(local.run(&["cluster", "kill", node], "")));
+    let mut lost = Command::new(&quipud);
+    lost.args([
+        "--node-id",
+        "3",
+        "--join",
+        &address,
+        "--listen",
+        &format!("127.0.0.1:{}", free_port()),
+    ]);
+    let lost =
+        lost.arg("--data-dir").arg(folder.path().join("quipu/node-3/data")).output().unwrap();
+    assert!(String::from_utf8_lossy(&lost.stderr).contains("has recovered the cluster"));
 }

@@ -42,8 +42,8 @@ impl Workload {
 }
 
 impl super::Plan {
-    /// Some seeds also compact or have Kafka's transactions, in the tier. Some have exact clocks, so
-    /// that a restore must be exact too.
+    /// Some seeds also compact or have Kafka's transactions, in the tier. Some have exact clocks,
+    /// so that a restore must be exact too.
     pub(super) fn with_backup(mut self, rng: &mut fastrand::Rng) -> Self {
         if rng.u8(..3) == 0 {
             self.nodes.iter_mut().chain(&mut self.spares).for_each(|node| node.clock_offset_ms = 0);

@@ -278,7 +278,7 @@ impl BackupWorkload {
         self.begun.borrow_mut().remove(0);
         self.observed.borrow_mut().restores.push(restore);
         // Every other one stays, so that its partitions share segments with their source.
-        if self.restore_count.get() % 2 == 0 {
+        if self.restore_count.get().is_multiple_of(2) {
             drop(client.admin().delete_topic(topic).await);
         }
         Ok(())

@@ -70,7 +70,7 @@ impl<'a> Timeline<'a> {
         }
         let through_ms = open.values().map(|history| history.through_ms).filter(|ms| *ms > 0).min();
         Err(BackupError::Missing(format!(
-            "the backup ends at {}, before {}; `quipu backup now` extends that of a running cluster",
+            "the backup ends at {}, before {}; in a running cluster, run `quipu backup now`",
             Moment(through_ms.unwrap_or(self.latest.started_ms)),
             Moment(self.at_ms)
         )))

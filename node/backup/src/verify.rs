@@ -35,6 +35,7 @@ struct Walk<'a> {
     backup: &'a Backup,
     is_quick: bool,
     sequence: u64,
+    sequence_latest: u64,
     /// The listings of the clusters' folders.
     objects: BTreeMap<ClusterId, BTreeSet<String>>,
     /// The bases and chunks that were seen, by object and position.
@@ -46,8 +47,8 @@ struct Walk<'a> {
 }
 
 impl Backup {
-    /// With `is_quick`, entries and remote segments are only looked for. `progress` gets the bytes
-    /// so far.
+    /// With `is_quick`, remote segments and earlier manifests' entries are only looked for.
+    /// `progress` gets the bytes so far.
     pub async fn verify(
         &self,
         is_quick: bool,
@@ -60,6 +61,7 @@ impl Backup {
             backup: self,
             is_quick,
             sequence: latest.sequence,
+            sequence_latest: latest.sequence,
             objects: BTreeMap::new(),
             parts: BTreeSet::new(),
             segments: BTreeSet::new(),
@@ -157,7 +159,8 @@ impl Walk<'_> {
         for chunk in &chain.chunks {
             if self.parts.insert((chunk.object.clone(), chunk.position)) {
                 self.bytes += chunk.bytes;
-                match self.is_quick {
+                // Only entries name the newest segments.
+                match self.is_quick && self.sequence < self.sequence_latest {
                     true => self.look_for(backup.cluster, backup.name(&chunk.object)).await?,
                     false => reads.push(backup.check_chunk(group, chain, chunk)),
                 }

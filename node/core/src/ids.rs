@@ -363,6 +363,23 @@ fn check_no_blanks(what: &'static str, text: &str) -> Result<(), InvalidNameErro
     }
 }
 
+impl ClusterId {
+    /// The bits of a recovered cluster's id that tell its origin. The others are random.
+    const ORIGIN: u128 = (1 << 48) - 1;
+
+    /// The id of the cluster that `survivor` makes of this one.
+    #[must_use]
+    pub fn recovered(self, survivor: NodeUuid, random: Uuid) -> ClusterId {
+        let origin = (self.0.as_u128() ^ survivor.0.as_u128()) & Self::ORIGIN;
+        ClusterId(Uuid::from_u128(random.as_u128() & !Self::ORIGIN | origin))
+    }
+
+    #[must_use]
+    pub fn is_recovered_from(self, lost: ClusterId, survivor: NodeUuid) -> bool {
+        self != lost && self == lost.recovered(survivor, self.0)
+    }
+}
+
 impl From<ClusterId> for Bytes {
     fn from(id: ClusterId) -> Bytes {
         Bytes::copy_from_slice(id.0.as_bytes())

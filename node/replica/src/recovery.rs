@@ -62,9 +62,11 @@ impl Survivor {
         Ok(Self { engine, identity, metadata, replicas })
     }
 
-    /// Writes all changes at once.
-    pub fn recover(self, cluster_id: ClusterId) -> io::Result<()> {
+    /// Writes all changes at once, and returns the cluster's new id.
+    pub fn recover(self) -> io::Result<ClusterId> {
         let (survivor, mut batch) = (self.identity.node, WriteBatch::new());
+        let lost = self.identity.cluster.ok_or(io::Error::other("this node has no cluster"))?;
+        let cluster_id = lost.recovered(survivor, node_runtime::env::random_uuid());
         let address = self.metadata.nodes()[&survivor].address.to_string();
         let kept = self.replicas.iter().map(|(group, kept)| (*group, kept.id)).collect();
         let command = MetadataCommand::Recover(Recover { cluster_id, survivor, kept }).encode();
@@ -83,7 +85,8 @@ impl Survivor {
         }
         let level = self.identity.level.max(FeatureLevel::OBJECT_STORE);
         NodeIdentity { cluster: Some(cluster_id), level, ..self.identity }.put(&mut batch);
-        self.engine.write(batch, Durability::Synced).map_err(io::Error::other)
+        self.engine.write(batch, Durability::Synced).map_err(io::Error::other)?;
+        Ok(cluster_id)
     }
 }
 

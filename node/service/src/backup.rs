@@ -67,6 +67,9 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
                       meanwhile, and will fill";
         concern("store_failing", true, error, advice)
     });
+    let damaged = node.store_damage().map(|error| {
+        concern("store_damaged", true, error, "put the object back, or trim its records")
+    });
     let behind = node.backup_overdue().map(|(age, mut problems)| {
         problems.insert(0, format!("the backup is {} s old", age.as_secs()));
         concern("backup_behind", true, problems.join("; "), "see `quipu backup status`")
@@ -75,7 +78,7 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
         let what = "the first backup is not complete".to_owned();
         concern("backup_incomplete", false, what, "see `quipu backup status`")
     });
-    [failing, behind, first].into_iter().flatten().collect()
+    [failing, damaged, behind, first].into_iter().flatten().collect()
 }
 
 /// Leaves out the topics that the caller may not know of.

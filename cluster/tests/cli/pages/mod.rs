@@ -4,8 +4,8 @@
 //! directory, page after page and with nothing reset in between, unless a second word, which is not
 //! rendered, names a requirement:
 //!
-//! - `0.1`, `secure` or `backup`: the block runs against a cluster of its own: of that release, with
-//!   TLS, or one that the page destroys;
+//! - `0.1`, `secure` or `backup`: the block runs against a cluster of its own: of that release,
+//!   with TLS, or one that the page destroys;
 //! - `build` (the source tree and minutes of time), `hosts` (several machines) or `containers`: the
 //!   block does not run, but our programs must accept its arguments.
 //!

@@ -59,7 +59,11 @@ impl MetadataState {
             record.replicas = vec![Replica { id, node: *survivor, voter: true }];
             (record.founders, record.retiring) = (vec![id], Vec::new());
         }
-        self.topics.values_mut().for_each(|topic| topic.replication_factor = 1);
+        for topic in self.topics.values_mut() {
+            topic.replication_factor = 1;
+            // Or a lost partition would be restored again, with the records erased since.
+            topic.config.forget_restore();
+        }
         self.cluster_id = Some(*cluster_id);
         self.level = self.level.max(FeatureLevel::OBJECT_STORE);
         self.skip_producer_ids(self.producer_next)

@@ -30,6 +30,10 @@ impl TopicConfig {
         Some((plan, partitions.parse().ok()?))
     }
 
+    pub(crate) fn forget_restore(&mut self) {
+        self.overrides.set(RESTORED, None);
+    }
+
     pub fn set_restored_from(&mut self, plan: &str, partitions: u32) {
         self.overrides.set(RESTORED, Some(format!("{plan} {partitions}")));
     }

@@ -14,6 +14,7 @@ use node_core::blocks::{Block, RemoteSegment, SegmentIndex, SegmentName};
 use node_objects::{StoreError, StoreResult};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use super::Archive;
 use node_runtime::limits;
@@ -125,7 +126,7 @@ impl Archive {
         let Some(block) = block.and_then(|it| Block::new(it, data.slice(at(start)..at(end))))
         else {
             self.cache.slots.lock().remove(&(segment.name, number));
-            return Err(damaged(segment));
+            return Err(self.damaged(segment, "damaged"));
         };
         let last_ahead = index.block_count().saturating_sub(at_once * limits::REMOTE_READS_AHEAD);
         Ok((block, is_ahead && number == last_ahead))
@@ -177,11 +178,15 @@ impl Archive {
             let fetched = async {
                 let _permit = archive.cache.permits.acquire().await;
                 let name = segment.name.to_string();
-                let bytes = archive.store().await?.get_range(&name, range.clone()).await?;
+                let bytes = match archive.store().await?.get_range(&name, range.clone()).await {
+                    Err(StoreError::NotFound(_)) => Err(archive.damaged(&segment, "missing")),
+                    read => read,
+                }?;
                 if range != segment.index_range() {
                     return Ok(Fetched::Data(range.start, bytes));
                 }
-                let index = segment.read_index(bytes).map_err(|_| damaged(&segment))?;
+                let index =
+                    segment.read_index(bytes).map_err(|_| archive.damaged(&segment, "damaged"))?;
                 Ok(Fetched::Index(Arc::new(index)))
             };
             fetched.await.inspect_err(|_| {
@@ -192,6 +197,17 @@ impl Archive {
         let fetch = fetch.boxed().shared();
         node_runtime::env::spawn(fetch.clone().map(drop));
         fetch
+    }
+
+    /// Notes it for the health check. Readers go on trying: somebody may put the object back.
+    fn damaged(&self, segment: &RemoteSegment, how: &str) -> StoreError {
+        let text = format!("the object {} is {how} (see `quipu backup verify`)", segment.name);
+        let error = StoreError::Failed(text);
+        if self.damage().is_none() {
+            tracing::warn!(%error, "remote records can't be read");
+        }
+        *self.damage.lock() = Some((Instant::now(), error.clone()));
+        error
     }
 }
 
@@ -221,8 +237,4 @@ impl Slots {
         self.read(*key);
         self.bytes -= self.by_key.remove(key).map_or(0, |slot| slot.bytes);
     }
-}
-
-fn damaged(segment: &RemoteSegment) -> StoreError {
-    StoreError::Failed(format!("the object {} is damaged", segment.name))
 }

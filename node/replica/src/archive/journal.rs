@@ -1,7 +1,7 @@
 //! Keeps the applied entries of the metadata and the coordinators until the backup has them.
 //!
-//! A busy table purges its log between two rounds. The journal also knows when an entry was applied,
-//! which is the only time that some commands have.
+//! A busy table purges its log between two rounds. The journal also knows when an entry was
+//! applied, which is the only time that some commands have.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;

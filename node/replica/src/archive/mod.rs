@@ -37,6 +37,8 @@ pub(crate) struct Archive {
     open: Mutex<Option<(String, Store)>>,
     /// Of the last request, if it has failed.
     failure: Arc<Mutex<Option<(Instant, StoreError)>>>,
+    /// The last remote segment that a read has found missing or damaged.
+    damage: Mutex<Option<(Instant, StoreError)>>,
     /// As of the last round. Empty after a start, so nothing is purged until the next one.
     pub(crate) progress: watch::Sender<Arc<BackupProgress>>,
     /// Signalled when a pass waits for a round.
@@ -60,6 +62,7 @@ impl Archive {
             parts,
             open: Mutex::default(),
             failure: Arc::default(),
+            damage: Mutex::default(),
             progress: watch::Sender::default(),
             round_wanted: Notify::new(),
             cache: Cache::default(),
@@ -112,6 +115,12 @@ impl Archive {
     /// The error of this node's last request, and its age.
     pub(crate) fn failure(&self) -> Option<(std::time::Duration, StoreError)> {
         self.failure.lock().as_ref().map(|(at, error)| (at.elapsed(), error.clone()))
+    }
+
+    /// Only if it is recent.
+    pub(crate) fn damage(&self) -> Option<StoreError> {
+        let damage = self.damage.lock().clone();
+        damage.filter(|(at, _)| at.elapsed() < limits::STORE_DAMAGE_REPORTED).map(|it| it.1)
     }
 
     /// Fails if the store has just failed, so that nobody builds an upload in vain.

@@ -20,6 +20,11 @@ pub enum BootstrapError {
     TooManyFounders { count: usize },
     #[error("can't reach {address}: {reason}; start that node, or leave it out")]
     Unreachable { address: String, reason: String },
+    #[error(
+        "{address} has recovered the cluster without this node; start this one with an empty data \
+         directory"
+    )]
+    Recovered { address: String },
     #[error("{address} refused: {reason}")]
     Refused { address: String, reason: String },
     #[error(

@@ -92,8 +92,17 @@ impl ClusterBootstrap {
             for (link, hello) in responses {
                 let theirs = hello.as_ref().ok().and_then(|hello| uuid_of(&hello.cluster_id));
                 match (hello, theirs.map(ClusterId).filter(|theirs| *theirs != own)) {
-                    // A stale address, or a node that formed its own cluster on an empty directory.
-                    (_, Some(other)) if is_confirmed => {
+                    (Ok(hello), Some(other))
+                        if uuid_of(&hello.node_uuid)
+                            .is_some_and(|node| other.is_recovered_from(own, NodeUuid(node))) =>
+                    {
+                        return Err(BootstrapError::Recovered { address: hello.address });
+                    }
+                    // A stale address, a node that formed its own cluster on an empty directory, or
+                    // one that a recovery has given up.
+                    (_, Some(other))
+                        if is_confirmed || own.is_recovered_from(other, self.node_ctx.me) =>
+                    {
                         join_errors.push(format!("{} belongs to cluster {other}", link.address()));
                     }
                     (_, Some(expected)) => {

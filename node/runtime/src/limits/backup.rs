@@ -22,6 +22,8 @@ pub const REMOTE_READS_MAX: usize = 32;
 pub const REMOTE_READ_WAIT: Duration = Duration::from_secs(2);
 /// After a failed request, passes leave the store alone for this long.
 pub const STORE_FAILURE_PAUSE: Duration = Duration::from_secs(2);
+/// How long health reports a remote segment that a read has found missing or damaged.
+pub const STORE_DAMAGE_REPORTED: Duration = Duration::from_secs(10 * 60);
 /// How long the check of a new `object.store.url` may take.
 pub const STORE_PROBE_WITHIN: Duration = Duration::from_secs(5);
 

@@ -284,9 +284,9 @@ impl ApiError {
             | BootstrapError::AlreadyFormed { .. } => {
                 Self::new(ErrorCode::AlreadyInitialized, message)
             }
-            BootstrapError::WasReplaced | BootstrapError::WasRemoved => {
-                Self::new(ErrorCode::WrongCluster, message)
-            }
+            BootstrapError::WasReplaced
+            | BootstrapError::WasRemoved
+            | BootstrapError::Recovered { .. } => Self::new(ErrorCode::WrongCluster, message),
             BootstrapError::NotInitialized => Self::not_initialized(),
             BootstrapError::Raft(failure) => {
                 Self::of_proposal(failure.clone(), "the formation of the cluster", true)

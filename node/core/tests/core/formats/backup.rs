@@ -50,7 +50,9 @@ fn a_recovery_has_its_golden_bytes_and_leaves_one_replica_of_each_group() {
     let (mut state, members) = (MetadataState::default(), vec![node(), lost]);
     let bootstrap = Bootstrap { cluster_id: cluster_id(), members, coordinators: 1 };
     state.apply(at(0), &MetadataCommand::Bootstrap(bootstrap));
-    state.apply(at(1), &create_topic());
+    let mut restored = config();
+    restored.set_restored_from("cluster/plan", 1);
+    state.apply(at(1), &create_topic_with(restored));
     let (cluster_id, kept) = (ClusterId(Uuid::from_u128(3)), [(GroupId::METADATA, ReplicaId(1))]);
     let recover = Recover { cluster_id, survivor: node().uuid, kept: kept.into() };
     let recover = MetadataCommand::Recover(recover);
@@ -61,6 +63,7 @@ fn a_recovery_has_its_golden_bytes_and_leaves_one_replica_of_each_group() {
     for group in state.groups().values() {
         assert_eq!(Vec::from_iter(group.replicas.iter().map(|it| it.node)), [node().uuid]);
     }
+    assert_eq!(state.topics()[&topic()].config.restored_from(), None);
     assert!(state.producer_next() > u64::from(u32::MAX));
     assert_eq!(MetadataState::decode_snapshot(state.encode_snapshot()), Ok(state));
 }

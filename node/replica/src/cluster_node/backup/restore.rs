@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use node_backup::Backup;
+use node_backup::{Backup, BackupError};
 use node_core::access::{AccessChange, SYSTEM_TOPIC_IDS};
 use node_core::features::FeatureLevel;
 use node_core::groups::{GroupCommand, GroupOutcome};
@@ -118,7 +118,11 @@ impl ClusterNode {
     ) -> StepResult<RestoreProgress> {
         self.take_store(&request.store).await?;
         let (name, plan) = match self.plan_under_way(request).await? {
-            Some(found) => found,
+            Some((name, mut plan)) => {
+                let begun = node_backup::Moment(plan.created_ms);
+                plan.notes.push(format!("this goes on with the restore begun at {begun}"));
+                (name, plan)
+            }
             None => self.make_plan(request).await?,
         };
         let source = MetadataState::decode_snapshot(plan.metadata.clone())?;
@@ -169,6 +173,8 @@ impl ClusterNode {
             }
         }
         progress.notes.dedup();
+        // The new topics' moments can be restored only after their first bases.
+        self.try_to_back_up().await;
         Ok(RestoreProgress { done: true, ..progress })
     }
 
@@ -223,7 +229,8 @@ impl ClusterNode {
         }
         Err(refused(match target.as_str() {
             "" => format!(
-                "this cluster has the topic {first}; restore into a new cluster, or one topic with --topic"
+                "this cluster has the topic {first}; restore into a new cluster, or one topic with \
+                 --topic"
             ),
             _ => format!("topic {first} exists; give the restored one another name with --as"),
         }))
@@ -238,7 +245,14 @@ impl ClusterNode {
         if is_own {
             self.try_to_back_up().await;
         }
-        let mut plan = source.plan(request).await?;
+        let mut plan = match source.plan(request).await {
+            Err(BackupError::Missing(why))
+                if is_own && Backup::find(&source.store, "").await?.len() > 1 =>
+            {
+                Err(refused(format!("{why}; --cluster ID chooses another cluster's backup")))
+            }
+            plan => plan.map_err(StepError::from),
+        }?;
         plan.created_ms = self.clock().now_ms();
         let metadata = self.linearizable_metadata().await?;
         for topic in plan.topics.iter_mut().filter(|_| is_own) {
@@ -303,7 +317,8 @@ impl ClusterNode {
         }
         let mut access = source.access().as_changes();
         access.changes.retain(|change| {
-            !matches!(change, AccessChange::SetPassword(user, ..) if own.access().users.contains_key(user))
+            let users = &own.access().users;
+            !matches!(change, AccessChange::SetPassword(user, ..) if users.contains_key(user))
         });
         let commands = [
             Some(MetadataCommand::SkipProducerIds { known_end: source.producer_next() }),

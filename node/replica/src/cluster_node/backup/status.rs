@@ -55,6 +55,11 @@ impl ClusterNode {
         backup_age.is_none_or(|backup_age| backup_age >= age).then(|| error.to_string())
     }
 
+    /// The remote segment that a read has recently found missing or damaged.
+    pub fn store_damage(&self) -> Option<String> {
+        self.archive.damage().map(|error| error.to_string())
+    }
+
     pub(super) fn set_backup_age(&self) {
         let through_ms =
             self.archive.progress.borrow().status.as_ref().and_then(|it| it.through_ms);

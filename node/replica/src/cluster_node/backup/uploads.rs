@@ -85,7 +85,8 @@ impl ClusterNode {
             let entries = match self.read_entries(replica, indexes.clone()).await {
                 Ok(entries) => entries,
                 Err(error) => {
-                    tracing::warn!(group = %replica.raft().group(), %error, "entries are not backed up");
+                    let group = replica.raft().group();
+                    tracing::warn!(%group, %error, "entries are not backed up");
                     break;
                 }
             };

@@ -55,10 +55,10 @@ impl BatchReader {
         offset: u64,
     ) -> Result<Option<Stamp>, BatchReadError> {
         let end = self.shared.view.borrow().sealed_end();
-        if offset < end {
-            if let Some(record) = self.first_sealed_where(offset..end, |_| true).await? {
-                return Ok(Some(record.stamp));
-            }
+        if offset < end
+            && let Some(record) = self.first_sealed_where(offset..end, |_| true).await?
+        {
+            return Ok(Some(record.stamp));
         }
         Ok(self.index.at(offset.max(end)).await?.as_deref().map(Stamp::from))
     }
