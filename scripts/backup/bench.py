@@ -18,9 +18,9 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
-from cluster import Cluster
+from cluster import NODES, Cluster
 from disaster import status
-from processes import Servers, free_ports, usage
+from processes import Failed, Servers, free_ports, usage
 from seaweed import STORE, VERSION, Seaweed, wait
 
 TOPIC = "events"
@@ -44,7 +44,11 @@ class Plan:
     @contextmanager
     def cluster(self) -> Iterator[Cluster]:
         with scratch() as folder, Cluster(self.binaries, folder) as cluster:
-            yield cluster
+            try:
+                yield cluster
+            except Failed as reason:
+                logs = map(cluster.log, range(1, NODES + 1))
+                raise Failed("\n".join([str(reason), *logs])) from None
 
     @contextmanager
     def cluster_with_s3(self) -> Iterator[tuple[Cluster, Seaweed]]:
@@ -63,20 +67,21 @@ def run(plan: Plan, parts: list[str]) -> None:
 def appends(plan: Plan) -> None:
     with plan.cluster() as cluster:
         create(cluster)
+        before = processor_seconds(cluster)
         alone = append(cluster, plan.seconds)
-    row("appends without a store", mb(alone))
+        cost = (processor_seconds(cluster) - before) / alone
+        row("appends without a store", mb(alone))
+        row("a read of them from the nodes' disks", mb(bench(cluster, "read", "--seconds", 3)))
     with plan.cluster_with_s3() as (cluster, s3):
         create(cluster, local_bytes=0)
-        before, began = usage(s3.process.pid).cpu_s, time.monotonic()
+        before, began = processor_seconds(cluster), time.monotonic()
         tiered = append(cluster, plan.seconds)
-        cores = (os.cpu_count() or 1) * (time.monotonic() - began)
-        share = (usage(s3.process.pid).cpu_s - before) / cores
-        sent = sum(metric(cluster, "object_store_sent_bytes_total")) / (time.monotonic() - began)
-        row("appends while uploading", f"{mb(tiered)}, {tiered / alone:.2f} times; {mb(sent)} sent")
-        without = tiered / (1 - share) / alone
-        row(f"the same without the store's {share:.0%} of the processors", f"{without:.2f} times")
+        sent = mb(sum(metric(cluster, "object_store_sent_bytes_total")) / plan.seconds)
+        row("appends while uploading", f"{mb(tiered)}, {tiered / alone:.2f} times; {sent} sent")
         wait_until_uploaded(cluster, 0)
         row("the backlog is uploaded after", f"{time.monotonic() - began - plan.seconds:.0f} s")
+        ratio = cost / ((processor_seconds(cluster) - before) / tiered)
+        row("appends for each processor second until then, without the store", f"{ratio:.2f} times")
         cold_read(cluster, s3, plan.seconds * tiered)
 
 
@@ -87,8 +92,8 @@ def cold_read(cluster: Cluster, s3: Seaweed, size: float) -> None:
     began = time.monotonic()
     plain = s3.download(segments) / (time.monotonic() - began)
     row("a plain download of the segments", mb(plain))
-    # It ends before it could begin again, and read from the nodes' caches.
-    seconds = max(1, int(size / plain))
+    # If it begins again, the nodes' caches have only the last records.
+    seconds = max(3, int(size / plain))
     cold = bench(cluster, "read", "--seconds", seconds)
     row("a cold read from the start", f"{mb(cold)}, {cold / plain:.2f} times")
 
@@ -192,6 +197,12 @@ def wait_until_uploaded(cluster: Cluster, local_bytes: int) -> None:
     # A partition keeps what follows its last checkpoint, of at most 64 MiB.
     local_bytes_max = local_bytes + PARTITIONS * 70 * 2**20
     wait("the uploads", lambda: topic(cluster)["local_bytes"] <= local_bytes_max)
+
+
+def processor_seconds(cluster: Cluster) -> float:
+    """Of the nodes, and of all commands that have ended."""
+    times = os.times()
+    return times.children_user + times.children_system + sum(usage(it).cpu_s for it in cluster.pids)
 
 
 def metric(cluster: Cluster, name: str) -> list[int]:

@@ -55,6 +55,10 @@ class Cluster:
         """The `--nodes` of the command line."""
         return ",".join(self._nodes)
 
+    @property
+    def pids(self) -> list[int]:
+        return [process.pid for process in self._processes.values()]
+
     def __enter__(self) -> Cluster:
         try:
             for number in range(1, len(self._nodes) + 1):

@@ -102,6 +102,10 @@ impl ClusterNode {
         }
     }
 
+    pub(in crate::cluster_node) fn is_seeding(&self) -> bool {
+        self.backup.seeds.permits.available_permits() < limits::RESTORED_REPLICAS_AT_ONCE
+    }
+
     pub(super) async fn load_plan(&self, name: &str) -> StepResult<Arc<RestorePlan>> {
         let mut known = self.backup.seeds.plan.lock().await;
         if let Some((_, plan)) = known.as_ref().filter(|(known, _)| known == name) {

@@ -51,7 +51,8 @@ impl ClusterNode {
         if self.liveness.clock_is_trusted() {
             partition.expire_blocks(&policy).await?;
         }
-        if kind == PassKind::Seal && policy.uploads {
+        // The first restored partitions' copies would delay those that don't serve yet.
+        if kind == PassKind::Seal && policy.uploads && !self.is_seeding() {
             partition.adopt_blocks().await?;
         }
         if !partition.needs_pass(kind, &policy).await? {
