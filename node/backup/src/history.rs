@@ -1,7 +1,9 @@
 //! Joins the chains of several manifests into the history of each group up to a moment.
 //!
 //! The bases come from the last manifest that was finished at that moment, since a later one may be
-//! compacted past it. The entries come from the manifests after that one.
+//! compacted past it. The entries come from the manifests after that one, until every group has
+//! reached the moment, and also the round in which the last one did: the causes of that one's
+//! entries may be in any other.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +56,8 @@ impl<'a> Timeline<'a> {
             (*group, History { chain, floor, settled_end: marked_end, marked_end, through_ms })
         };
         let mut open = BTreeMap::from_iter(groups.iter().map(begin));
-        let mut done = BTreeMap::new();
+        // Each with the moment that its chain has reached since.
+        let mut done = BTreeMap::<u32, (History, u64)>::new();
         for sequence in self.first.sequence + 1..=self.latest.sequence {
             let manifest = self.backup.manifest(sequence).await?;
             for (group, mut history) in std::mem::take(&mut open) {
@@ -62,16 +65,26 @@ impl<'a> Timeline<'a> {
                     Some(found) => self.follow(&mut history, found, &manifest)?,
                     None => group < manifest.group_next || self.at_ms <= manifest.started_ms,
                 };
-                if is_done { &mut done } else { &mut open }.insert(group, history);
+                match is_done {
+                    true => drop(done.insert(group, (history, 0))),
+                    false => drop(open.insert(group, history)),
+                }
             }
-            if open.is_empty() {
-                return Ok(done);
+            for (group, (history, reached_ms)) in &mut done {
+                *reached_ms = add_causes(&mut history.chain, group_in(&manifest, *group));
+            }
+            let last_ms = done.values().map(|(history, _)| history.through_ms).max().unwrap_or(0);
+            if open.is_empty() && done.values().all(|(_, reached_ms)| *reached_ms >= last_ms) {
+                return Ok(done
+                    .into_iter()
+                    .map(|(group, (history, _))| (group, history))
+                    .collect());
             }
         }
         let through_ms = open.values().map(|history| history.through_ms).filter(|ms| *ms > 0).min();
         Err(BackupError::Missing(format!(
             "the backup ends at {}, before {}; in a running cluster, run `quipu backup now`",
-            Moment(through_ms.unwrap_or(self.latest.started_ms)),
+            Moment(through_ms.unwrap_or(self.latest.through_ms)),
             Moment(self.at_ms)
         )))
     }
@@ -97,5 +110,62 @@ impl<'a> Timeline<'a> {
         }
         (history.through_ms, history.marked_end) = (found.through_ms, found.marked_end);
         Ok(found.through_ms >= self.at_ms)
+    }
+}
+
+/// Extends a chain that has the moment already, and returns the moment that it has now. Nothing
+/// more can come after a deletion or a gap.
+fn add_causes(chain: &mut Chain, found: Option<&GroupBackup>) -> u64 {
+    let Some(GroupBackup { chain: later, through_ms, .. }) = found else { return u64::MAX };
+    let Some(later) = later else { return *through_ms };
+    extend(chain, &later.chunks);
+    if chain.end < later.end { u64::MAX } else { *through_ms }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_core::ids::ClusterId;
+    use node_objects::Store;
+    use quipu_proto::peer::v1::Chunk;
+
+    use super::*;
+    use crate::restorable_ms;
+
+    /// Round `sequence`, by which two groups were last uploaded in these rounds, an entry in each.
+    fn manifest(sequence: u64, rounds: [u64; 2]) -> Manifest {
+        let groups = [2, 1_000].into_iter().zip(rounds).map(|(group, end)| {
+            let chunks = vec![Chunk { end, ..Chunk::default() }];
+            let chain = Some(Chain { end, chunks, ..Chain::default() });
+            GroupBackup {
+                group,
+                chain,
+                through_ms: 100 * end,
+                marked_end: end,
+                ..Default::default()
+            }
+        });
+        let (started_ms, groups) = (100 * sequence, groups.collect());
+        let finished_ms = started_ms + 1;
+        Manifest { sequence, started_ms, finished_ms, oldest: 1, groups, ..Manifest::default() }
+    }
+
+    #[tokio::test]
+    async fn a_group_that_is_uploaded_late_gets_its_causes_from_the_others() {
+        let folder = tempfile::tempdir().unwrap();
+        let store = Store::new(node_objects::open(folder.path().to_str().unwrap()).unwrap());
+        let backup = Backup { store, cluster: ClusterId(uuid::Uuid::nil()) };
+        let rounds = [[1, 1], [1, 2], [3, 2], [3, 4]];
+        let manifests = Vec::from_iter((1..).zip(rounds).map(|(it, rounds)| manifest(it, rounds)));
+        for manifest in &manifests {
+            backup.publish(manifest).await.unwrap();
+        }
+        let histories = async |latest: &Manifest| {
+            Timeline::at(&backup, latest.clone(), 200).await?.histories(&[2, 1_000]).await
+        };
+        assert!(histories(&manifests[2]).await.is_err());
+        assert_eq!(restorable_ms(&manifests[2], &manifests[1]), 100);
+        assert_eq!(restorable_ms(&manifests[3], &manifests[2]), 200);
+        let partition = &histories(&manifests[3]).await.unwrap()[&1_000];
+        assert_eq!((partition.marked_end, partition.chain.end), (2, 4));
     }
 }

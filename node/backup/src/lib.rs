@@ -138,10 +138,21 @@ pub fn through_ms(manifest: &Manifest) -> Option<u64> {
     Some(manifest.through_ms).filter(|ms| *ms > 0)
 }
 
-/// The newest moment of the group that is furthest behind, unless another one has a gap there.
-pub fn common_ms<'a>(mut groups: impl Iterator<Item = &'a GroupBackup> + Clone) -> Option<u64> {
-    let ms = groups.clone().map(|group| group.through_ms).min()?;
-    groups.all(|group| group.gap_ms < ms).then_some(ms)
+/// The newest moment that can be restored once `next` follows `latest`. If its groups differ, the
+/// slowest must have reached the others' last round, whose entries may have causes in it.
+#[must_use]
+pub fn restorable_ms(next: &Manifest, latest: &Manifest) -> u64 {
+    let moments = |it: &Manifest| Vec::from_iter(it.groups.iter().map(|group| group.through_ms));
+    let has_caught_up = moments(next).iter().min() >= moments(latest).iter().max();
+    let has_no_gap = |ms: &u64| next.groups.iter().all(|group| group.gap_ms < *ms);
+    let before = moments(latest).into_iter().min().filter(|ms| has_caught_up && has_no_gap(ms));
+    common_ms(next.groups.iter()).or(before).unwrap_or(0).max(latest.through_ms)
+}
+
+/// The moment of the round that has last uploaded all these groups, if it is the same for all.
+fn common_ms<'a>(mut groups: impl Iterator<Item = &'a GroupBackup> + Clone) -> Option<u64> {
+    let ms = groups.clone().next()?.through_ms;
+    groups.all(|group| group.through_ms == ms && group.gap_ms < ms).then_some(ms)
 }
 
 #[must_use]

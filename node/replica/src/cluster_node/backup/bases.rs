@@ -31,6 +31,15 @@ enum State {
     Released(Chain),
 }
 
+/// Why a group gets a base.
+#[derive(Clone, Copy)]
+pub(super) struct Need {
+    /// It has no chain, or one with old objects. The base gets the entries after its snapshot too.
+    pub is_old: bool,
+    /// A later snapshot would shorten its chain by much.
+    pub is_large: bool,
+}
+
 impl Default for Bases {
     fn default() -> Self {
         Self { by_group: Mutex::default(), permits: Semaphore::new(limits::BACKUP_BASES_AT_ONCE) }
@@ -91,18 +100,12 @@ impl ClusterNode {
             >= chain.page_bytes.max(limits::BACKUP_BASE_AFTER_BYTES.min(checkpoint_bytes))
             && partition.is_none_or(|partition| partition.base_start() > chain.start);
         if is_old || is_large {
-            self.begin_base(replica, number, is_old);
+            self.begin_base(replica, number, Need { is_old, is_large });
         }
     }
 
-    /// Does nothing if the group has one under way. `with_entries` copies those after the snapshot
-    /// too, so that the chain needs no older object.
-    pub(super) fn begin_base(
-        self: &Arc<Self>,
-        replica: &Arc<Replica>,
-        number: u64,
-        with_entries: bool,
-    ) {
+    /// Does nothing if the group has one under way.
+    pub(super) fn begin_base(self: &Arc<Self>, replica: &Arc<Replica>, number: u64, need: Need) {
         let (node, group) = (self.clone(), replica.raft().group());
         let by_group = &mut *self.backup.bases.by_group.lock();
         if by_group.contains_key(&group) {
@@ -111,7 +114,7 @@ impl ClusterNode {
         by_group.insert(group, State::Uploading);
         self.spawn(async move {
             let _permit = node.backup.bases.permits.acquire().await;
-            let base = Box::pin(node.upload_base(group, number, with_entries)).await;
+            let base = Box::pin(node.upload_base(group, number, need)).await;
             let by_group = &mut *node.backup.bases.by_group.lock();
             by_group
                 .retain(|known, _| *known != group && node.registry.replica_id(*known).is_some());
@@ -122,19 +125,22 @@ impl ClusterNode {
         });
     }
 
-    async fn upload_base(
-        &self,
-        group: GroupId,
-        number: u64,
-        with_entries: bool,
-    ) -> StepResult<Chain> {
+    async fn upload_base(&self, group: GroupId, number: u64, need: Need) -> StepResult<Chain> {
         self.archive.check_up()?;
         let replica =
             self.registry.replica(group).ok_or_else(|| failed("the replica is closed"))?;
         let mut writer =
             ObjectWriter::of_base(self.archive.backup().await?, group, number, random_u64());
         let mut chain = Chain { number, ..Chain::default() };
+        let mut with_entries = need.is_old;
         if let Some(partition) = replica.partition() {
+            // A backlog may never end, and a restore must not replay all that has come meanwhile.
+            if self.is_sealing_backlog(partition).await {
+                if !need.is_large {
+                    return Err(failed("its old records are being uploaded"));
+                }
+                with_entries = false;
+            }
             self.upload_pages(partition, &mut chain, &mut writer).await?;
             // The collector reads only bases, and must find the segments of the source there.
             let is_remote = partition.view().is_remote();
@@ -171,9 +177,6 @@ impl ClusterNode {
         chain: &mut Chain,
         writer: &mut ObjectWriter,
     ) -> StepResult<()> {
-        if self.is_sealing_backlog(partition).await {
-            return Err(failed("its old records are being uploaded"));
-        }
         // Passes to the store may follow each other without a pause, but their pages are few.
         let is_remote = partition.view().is_remote();
         let mut paused = if is_remote { None } else { Some(partition.pause_cleaner().await) };

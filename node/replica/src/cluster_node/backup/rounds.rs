@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use node_backup::{Backup, Collector, common_ms, group_in, through_ms};
+use node_backup::{Backup, Collector, group_in, restorable_ms, through_ms};
 use node_core::ids::GroupId;
 use node_core::metadata::MetadataState;
 use quipu_proto::peer::v1::backup_request::Step;
@@ -232,7 +232,7 @@ fn groups_of(metadata: &MetadataState, latest: &Manifest) -> Vec<GroupBackup> {
 
 /// Sets the window, the deleted topics and the erasures.
 fn complete(next: &mut Manifest, latest: &Manifest, metadata: &MetadataState, oldest: (u64, u64)) {
-    next.through_ms = common_ms(next.groups.iter()).unwrap_or(latest.through_ms);
+    next.through_ms = restorable_ms(next, latest);
     if next.since_ms == 0 && through_ms(next).is_some_and(|ms| ms >= latest.finished_ms) {
         next.since_ms = latest.finished_ms;
     }

@@ -13,6 +13,7 @@ use node_core::position::RaftPosition;
 use quipu_proto::peer::v1::{Chain, Chunk, GroupBackup, GroupMark, UploadGroups};
 use tokio::time::Instant;
 
+use super::bases::Need;
 use super::{StepError, StepResult, failed};
 use crate::cluster_node::{ClusterNode, Replica, ReplicaKind};
 use node_raft::{LogCommandBytes, Role};
@@ -143,7 +144,7 @@ impl ClusterNode {
             self.backup.bases.discard(id);
         }
         let Some(mut chain) = base.filter(|_| is_usable).or(old.clone()) else {
-            self.begin_base(replica, round.sequence, true);
+            self.begin_base(replica, round.sequence, Need { is_old: true, is_large: false });
             return Ok(group);
         };
         let start = old.as_ref().map_or(chain.end, |old| old.end.min(chain.end));
