@@ -41,25 +41,29 @@ fn a_remote_segment_and_a_restore_have_their_golden_bytes() {
 
 #[test]
 fn a_recovery_has_its_golden_bytes_and_leaves_one_replica_of_each_group() {
+    let version = NodeVersion::announced("0.4.0", node_core::features::SUPPORTED).unwrap();
+    let survivor = NodeSpec { version, ..node() };
     let lost = NodeSpec {
         uuid: NodeUuid(Uuid::from_u128(2)),
         label: NodeLabel(2),
         address: NodeAddress::new("127.0.0.1:7002").unwrap(),
-        ..node()
+        ..survivor.clone()
     };
-    let (mut state, members) = (MetadataState::default(), vec![node(), lost]);
+    let (mut state, members) = (MetadataState::default(), vec![survivor, lost]);
     let bootstrap = Bootstrap { cluster_id: cluster_id(), members, coordinators: 1 };
     state.apply(at(0), &MetadataCommand::Bootstrap(bootstrap));
     let mut restored = config();
     restored.set_restored_from("cluster/plan", 1);
-    state.apply(at(1), &create_topic_with(restored));
+    state.apply(at(1), &MetadataCommand::FinalizeLevel { level: FeatureLevel::OBJECT_STORE });
+    state.apply(at(2), &create_topic_with(restored));
+    assert!(state.topics()[&topic()].config.restored_from().is_some());
     let (cluster_id, kept) = (ClusterId(Uuid::from_u128(3)), [(GroupId::METADATA, ReplicaId(1))]);
     let recover = Recover { cluster_id, survivor: node().uuid, kept: kept.into() };
     let recover = MetadataCommand::Recover(recover);
     is_golden("recover", &recover.encode());
     is_golden("skip-producer-ids", &MetadataCommand::SkipProducerIds { known_end: 7 }.encode());
 
-    state.apply(at(2), &recover);
+    state.apply(at(3), &recover);
     for group in state.groups().values() {
         assert_eq!(Vec::from_iter(group.replicas.iter().map(|it| it.node)), [node().uuid]);
     }
