@@ -105,7 +105,7 @@ async fn catch_up(admin: &Admin, within: Duration) -> anyhow::Result<BackupStatu
     let (began, bar) = (Instant::now(), live::progress(None));
     let mut status = admin.back_up().await?;
     let (moment_ms, mut asked_at) = (status.now_ms, began);
-    while status.through_ms < Some(moment_ms) {
+    while status.through_ms < Some(moment_ms) || !status.problems.is_empty() {
         let text = format!(
             "the backup is behind: {}",
             Some(status.problems.join("; "))

@@ -217,7 +217,8 @@ impl BackupWorkload {
     async fn begin_present(&self, client: &Client) -> anyhow::Result<()> {
         let complete_ms = now_ms();
         let status = client.admin().back_up().await?;
-        let through_ms = status.through_ms.filter(|ms| *ms >= status.now_ms);
+        let is_reached = |ms: &u64| *ms >= status.now_ms && status.problems.is_empty();
+        let through_ms = status.through_ms.filter(is_reached);
         self.begin_restore(
             through_ms.with_context(|| format!("{status:?}"))?,
             complete_ms,

@@ -3,7 +3,8 @@
 //! The bases come from the last manifest that was finished at that moment, since a later one may be
 //! compacted past it. The entries come from the manifests after that one, until every group has
 //! reached the moment, and also the round in which the last one did: the causes of that one's
-//! entries may be in any other.
+//! entries may be in any other. If a group has missed the rounds before the moment, the chains
+//! begin with its last round, because the others may since have effects of entries that it lacks.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +16,10 @@ use crate::{Backup, BackupError, BackupResult, Moment, extend, group_in};
 #[derive(Debug, Default)]
 pub(crate) struct History {
     pub chain: Chain,
-    /// The entries below were committed before the moment, whatever their leaders' clocks say.
-    pub floor: u64,
-    /// Those below have no cause above any group's floor.
+    /// The chain as of the last manifest before the moment. Its end is the *floor*: the entries
+    /// below were committed before the moment, whatever their leaders' clocks say.
+    pub before: Chain,
+    /// The entries below have no cause above any group's floor.
     pub settled_end: u64,
     /// Those from here on may have causes that the backup lacks.
     pub marked_end: u64,
@@ -48,21 +50,28 @@ impl<'a> Timeline<'a> {
 
     /// A group that did not exist at the moment has an empty history.
     pub(crate) async fn histories(&self, groups: &[u32]) -> BackupResult<BTreeMap<u32, History>> {
+        let needed = groups.iter().filter_map(|group| group_in(&self.first, *group));
+        let settled = self.backup.settled(&self.first, needed, self.latest.oldest).await?;
         let begin = |group: &u32| {
-            let found = group_in(&self.first, *group).cloned().unwrap_or_default();
+            let found = group_in(&settled, *group).cloned().unwrap_or_default();
             let GroupBackup { chain, through_ms, marked_end, .. } = found;
-            let chain = chain.unwrap_or_default();
-            let floor = chain.end;
-            (*group, History { chain, floor, settled_end: marked_end, marked_end, through_ms })
+            let before = group_in(&self.first, *group).and_then(|it| it.chain.clone());
+            let (chain, before) = (chain.unwrap_or_default(), before.unwrap_or_default());
+            (*group, History { chain, before, settled_end: marked_end, marked_end, through_ms })
         };
         let mut open = BTreeMap::from_iter(groups.iter().map(begin));
         // Each with the moment that its chain has reached since.
         let mut done = BTreeMap::<u32, (History, u64)>::new();
-        for sequence in self.first.sequence + 1..=self.latest.sequence {
+        for sequence in settled.sequence + 1..=self.latest.sequence {
             let manifest = self.backup.manifest(sequence).await?;
             for (group, mut history) in std::mem::take(&mut open) {
                 let is_done = match group_in(&manifest, group) {
-                    Some(found) => self.follow(&mut history, found, &manifest)?,
+                    Some(found) => {
+                        self.follow(&mut history.chain, history.through_ms, found, &manifest)?;
+                        history.through_ms = found.through_ms;
+                        history.marked_end = found.marked_end;
+                        found.through_ms >= self.at_ms
+                    }
                     None => group < manifest.group_next || self.at_ms <= manifest.started_ms,
                 };
                 match is_done {
@@ -70,10 +79,18 @@ impl<'a> Timeline<'a> {
                     false => drop(open.insert(group, history)),
                 }
             }
-            for (group, (history, reached_ms)) in &mut done {
-                *reached_ms = add_causes(&mut history.chain, group_in(&manifest, *group));
-            }
             let last_ms = done.values().map(|(history, _)| history.through_ms).max().unwrap_or(0);
+            for (group, (history, reached_ms)) in &mut done {
+                let Some(found) = group_in(&manifest, *group) else {
+                    *reached_ms = u64::MAX;
+                    continue;
+                };
+                match self.follow(&mut history.chain, history.through_ms, found, &manifest) {
+                    Ok(()) => *reached_ms = found.through_ms,
+                    Err(gap) if *reached_ms < last_ms => return Err(gap),
+                    Err(_) => {}
+                }
+            }
             if open.is_empty() && done.values().all(|(_, reached_ms)| *reached_ms >= last_ms) {
                 return Ok(done
                     .into_iter()
@@ -89,41 +106,51 @@ impl<'a> Timeline<'a> {
         )))
     }
 
-    /// Returns whether the history has reached the moment.
+    /// Extends a chain that is complete through `through_ms`, unless a gap follows it.
     fn follow(
         &self,
-        history: &mut History,
+        chain: &mut Chain,
+        through_ms: u64,
         found: &GroupBackup,
         manifest: &Manifest,
-    ) -> BackupResult<bool> {
-        if let Some(chain) = &found.chain {
-            extend(&mut history.chain, &chain.chunks);
-            if history.chain.end < chain.end {
-                return Err(BackupError::Missing(format!(
-                    "the backup of {} has a gap at {}; choose a moment up to {} or from {} on",
-                    if found.topic.is_empty() { "the cluster's tables" } else { &found.topic },
-                    Moment(self.at_ms),
-                    Moment(history.through_ms.max(self.first.started_ms).min(self.at_ms)),
-                    Moment(manifest.finished_ms)
-                )));
-            }
+    ) -> BackupResult<()> {
+        let Some(later) = &found.chain else { return Ok(()) };
+        extend(chain, &later.chunks);
+        if chain.end >= later.end {
+            return Ok(());
         }
-        (history.through_ms, history.marked_end) = (found.through_ms, found.marked_end);
-        Ok(found.through_ms >= self.at_ms)
+        Err(BackupError::Missing(format!(
+            "the backup of {} has a gap at {}; choose a moment before {} or after {}",
+            if found.topic.is_empty() { "the cluster's tables" } else { &found.topic },
+            Moment(self.at_ms),
+            Moment(through_ms.max(self.first.started_ms).min(self.at_ms)),
+            Moment(manifest.finished_ms.max(self.at_ms))
+        )))
     }
 }
 
-/// Extends a chain that has the moment already, and returns the moment that it has now. Nothing
-/// more can come after a deletion or a gap.
-fn add_causes(chain: &mut Chain, found: Option<&GroupBackup>) -> u64 {
-    let Some(GroupBackup { chain: later, through_ms, .. }) = found else { return u64::MAX };
-    let Some(later) = later else { return *through_ms };
-    extend(chain, &later.chunks);
-    if chain.end < later.end { u64::MAX } else { *through_ms }
+impl Backup {
+    /// The last manifest from `oldest` to `last` since whose marks all these groups of `last` have
+    /// been uploaded. That is `last` itself, unless one has missed its round.
+    pub async fn settled<'a>(
+        &self,
+        last: &Manifest,
+        groups: impl Iterator<Item = &'a GroupBackup>,
+        oldest: u64,
+    ) -> BackupResult<Manifest> {
+        let uploaded_ms = groups.map(|group| group.through_ms.max(group.gap_ms)).min();
+        let Some(ms) = uploaded_ms.filter(|ms| *ms < last.started_ms) else {
+            return Ok(last.clone());
+        };
+        let earlier = self.finished_by(oldest..=last.sequence, ms).await?;
+        self.manifest(earlier.map_or(oldest, |it| it.sequence + 1)).await
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use node_core::ids::ClusterId;
     use node_objects::Store;
     use quipu_proto::peer::v1::Chunk;
@@ -149,16 +176,32 @@ mod tests {
         Manifest { sequence, started_ms, finished_ms, oldest: 1, groups, ..Manifest::default() }
     }
 
-    #[tokio::test]
-    async fn a_group_that_is_uploaded_late_gets_its_causes_from_the_others() {
-        let folder = tempfile::tempdir().unwrap();
-        let store = Store::new(node_objects::open(folder.path().to_str().unwrap()).unwrap());
+    async fn published(folder: &Path, rounds: &[[u64; 2]]) -> (Backup, Vec<Manifest>) {
+        let store = Store::new(node_objects::open(folder.to_str().unwrap()).unwrap());
         let backup = Backup { store, cluster: ClusterId(uuid::Uuid::nil()) };
-        let rounds = [[1, 1], [1, 2], [3, 2], [3, 4]];
-        let manifests = Vec::from_iter((1..).zip(rounds).map(|(it, rounds)| manifest(it, rounds)));
+        let manifests = Vec::from_iter((1..).zip(rounds).map(|(it, rounds)| manifest(it, *rounds)));
         for manifest in &manifests {
             backup.publish(manifest).await.unwrap();
         }
+        (backup, manifests)
+    }
+
+    #[tokio::test]
+    async fn nothing_is_settled_since_a_group_has_missed_its_rounds() {
+        let folder = tempfile::tempdir().unwrap();
+        let rounds = [[1, 1], [2, 2], [2, 3], [2, 4], [5, 5], [6, 6]];
+        let (backup, manifests) = published(folder.path(), &rounds).await;
+        for (at_ms, settled_end, floor) in [(450, 2, 4), (550, 5, 5)] {
+            let timeline = Timeline::at(&backup, manifests[5].clone(), at_ms).await.unwrap();
+            let partition = &timeline.histories(&[2, 1_000]).await.unwrap()[&1_000];
+            assert_eq!((partition.settled_end, partition.before.end), (settled_end, floor));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_group_that_is_uploaded_late_gets_its_causes_from_the_others() {
+        let folder = tempfile::tempdir().unwrap();
+        let (backup, manifests) = published(folder.path(), &[[1, 1], [1, 2], [3, 2], [3, 4]]).await;
         let histories = async |latest: &Manifest| {
             Timeline::at(&backup, latest.clone(), 200).await?.histories(&[2, 1_000]).await
         };

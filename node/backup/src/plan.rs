@@ -19,7 +19,8 @@ use quipu_proto::v1::RestoreRequest;
 use crate::cuts::Causes;
 use crate::history::{History, Timeline};
 use crate::{
-    Backup, BackupError, BackupResult, Entry, Moment, REQUESTS_AT_ONCE, common_ms, through_ms,
+    Backup, BackupError, BackupResult, Entry, Moment, REQUESTS_AT_ONCE, common_ms, extend,
+    through_ms,
 };
 
 /// So few that a commit is within its limits whatever their metadata.
@@ -73,8 +74,9 @@ impl Backup {
         for topic in &mut plan.topics {
             let mut through_ms = at_ms;
             for partition in &mut topic.partitions {
-                let History { mut chain, through_ms: own_ms, .. } =
+                let History { chain: whole, before: mut chain, through_ms: own_ms, .. } =
                     histories.remove(&partition.group).unwrap_or_default();
+                extend(&mut chain, &whole.chunks);
                 chain.end = cuts[&partition.group];
                 chain.chunks.retain(|chunk| chunk.start < chain.end);
                 (partition.chain, through_ms) = (Some(chain), through_ms.min(own_ms));
@@ -155,7 +157,7 @@ impl Backup {
 
     /// The index of the first entry after the moment.
     async fn cut(&self, history: &History, at_ms: u64) -> BackupResult<u64> {
-        let indexes = history.floor..history.marked_end.max(history.floor);
+        let indexes = history.before.end..history.marked_end.max(history.before.end);
         // The newest moment has all that was committed, also from a leader whose clock is ahead.
         let chunks = history.chain.chunks.iter().filter(|_| at_ms < history.through_ms);
         for chunk in chunks.filter(|it| it.time_max_ms > at_ms && it.end > indexes.start) {

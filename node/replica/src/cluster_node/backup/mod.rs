@@ -69,14 +69,19 @@ impl ClusterNode {
     }
 
     /// Asks for a round, and waits until the backup has all that is committed now, or until the
-    /// deadline. Returns the moment that the backup must reach for that.
+    /// deadline. Returns the moment that a round without problems must reach for that: a group that
+    /// has missed a moment's round is cut by its leader's clock, which may be ahead.
     pub async fn back_up(self: &Arc<Self>, deadline: Instant) -> StepResult<u64> {
+        // The leader may be new, and not know of a round whose clock was ahead of its own.
+        let known_ms = self.backup_status().through_ms.unwrap_or(0);
         let asked = timeout_at(deadline, self.ask_leader(Step::Now(true))).await;
-        let moment_ms =
-            asked.map_err(|_| failed("the metadata's leader does not answer"))??.moment_ms;
+        let answer = asked.map_err(|_| failed("the metadata's leader does not answer"))??;
+        let moment_ms = answer.moment_ms.max(known_ms + 1);
         let mut progress = self.archive.progress.subscribe();
-        let reached = progress
-            .wait_for(|it| it.status.as_ref().is_some_and(|it| it.through_ms >= Some(moment_ms)));
+        let reached = progress.wait_for(|progress| {
+            let status = progress.status.as_ref();
+            status.is_some_and(|it| it.through_ms >= Some(moment_ms) && it.problems.is_empty())
+        });
         drop(timeout_at(deadline, reached).await);
         Ok(moment_ms)
     }

@@ -36,8 +36,10 @@ pub(super) struct Rounds {
     started_ms: AtomicU64,
     /// The moment that somebody waits for.
     wanted_ms: AtomicU64,
+    /// The start of this node's last published round that had all groups.
+    served_ms: AtomicU64,
     wanted: Notify,
-    /// The manifest that the next one should name as the oldest, with its `finished_ms`.
+    /// The manifest that the next one should name as the oldest, and the window's start with it.
     oldest: parking_lot::Mutex<(u64, u64)>,
 }
 
@@ -57,8 +59,11 @@ impl ClusterNode {
                 false
             });
             last = rounds.latest.borrow().clone().or(last);
-            let progress = self.progress_of(last.as_deref(), problems);
-            self.ask_all(Step::Progress(progress), limits::CALL_WITHIN).await;
+            // A new leader's callers must not take this round for the one that they asked for.
+            if self.leads_metadata() {
+                let progress = self.progress_of(last.as_deref(), problems);
+                self.ask_all(Step::Progress(progress), limits::CALL_WITHIN).await;
+            }
             let interval = Duration::from_millis(self.metadata().settings().backup_interval_ms());
             pause = if is_complete { limits::BACKUP_PAUSE_MIN } else { interval.min(pause * 2) };
             let (mut settings, next) = (self.watch_metadata(), Instant::now() + pause);
@@ -135,7 +140,9 @@ impl ClusterNode {
         let metadata = self.fresh_metadata(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
         complete(&mut next, &latest, &metadata, *rounds.oldest.lock());
         next.finished_ms = self.trusted_now_ms().max(started_ms + 1);
-        let is_behind = through_ms(&latest) < Some(wanted_ms.max(latest.started_ms));
+        let is_complete = through_ms(&next) == Some(started_ms);
+        let is_behind = through_ms(&latest) < Some(latest.started_ms)
+            || rounds.served_ms.load(Ordering::Relaxed) < wanted_ms;
         if has_news(&next, &latest)
             || (is_behind && through_ms(&next) > through_ms(&latest))
             || started_ms >= latest.started_ms + limits::BACKUP_IDLE_MS
@@ -144,10 +151,13 @@ impl ClusterNode {
             rounds.latest.send_replace(None);
             backup.publish(&next).await?;
             rounds.latest.send_replace(Some(Arc::new(next.clone())));
+            if is_complete {
+                rounds.served_ms.store(started_ms, Ordering::Relaxed);
+            }
         }
         let behind = next.groups.iter().filter(|group| group.through_ms < started_ms);
         problems.extend(self.describe_behind(behind));
-        Ok(through_ms(&next) == Some(started_ms))
+        Ok(is_complete)
     }
 
     /// A group that no node can upload keeps what it has.
@@ -192,11 +202,11 @@ impl ClusterNode {
         // The newest moment that has all groups stays, however old it is.
         let old_ms = self.clock().now_ms().saturating_sub(window_ms);
         let Some(old_ms) = through_ms(&latest).map(|ms| ms.min(old_ms)) else { return Ok(()) };
-        let Some(oldest) = backup.finished_by(latest.oldest..=latest.sequence, old_ms).await?
-        else {
+        let Some(first) = backup.finished_by(latest.oldest..=latest.sequence, old_ms).await? else {
             return Ok(());
         };
-        *rounds.oldest.lock() = (oldest.sequence, oldest.finished_ms);
+        let oldest = backup.settled(&first, first.groups.iter(), latest.oldest).await?;
+        *rounds.oldest.lock() = (oldest.sequence, first.finished_ms);
         let mut published = rounds.latest.subscribe();
         let published =
             published.wait_for(|it| it.as_ref().is_some_and(|it| it.oldest >= oldest.sequence));
