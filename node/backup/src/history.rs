@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use quipu_proto::peer::v1::{Chain, GroupBackup, Manifest};
 
-use crate::{Backup, BackupError, BackupResult, Moment, extend, group_in};
+use crate::{Backup, BackupError, BackupResult, Moment, extend, group_in, uploaded_ms};
 
 /// One group around the moment.
 #[derive(Debug, Default)]
@@ -138,8 +138,7 @@ impl Backup {
         groups: impl Iterator<Item = &'a GroupBackup>,
         oldest: u64,
     ) -> BackupResult<Manifest> {
-        let uploaded_ms = groups.map(|group| group.through_ms.max(group.gap_ms)).min();
-        let Some(ms) = uploaded_ms.filter(|ms| *ms < last.started_ms) else {
+        let Some(ms) = groups.map(uploaded_ms).min().filter(|ms| *ms < last.started_ms) else {
             return Ok(last.clone());
         };
         let earlier = self.finished_by(oldest..=last.sequence, ms).await?;
@@ -196,6 +195,17 @@ mod tests {
             let partition = &timeline.histories(&[2, 1_000]).await.unwrap()[&1_000];
             assert_eq!((partition.settled_end, partition.before.end), (settled_end, floor));
         }
+    }
+
+    #[test]
+    fn no_moment_follows_a_gap_until_every_group_was_uploaded_since() {
+        let rounds = [(3, [2, 3]), (4, [4, 4]), (5, [5, 5])];
+        let [missed, next, last] = rounds.map(|(sequence, rounds)| {
+            let mut manifest = manifest(sequence, rounds);
+            manifest.groups[1].gap_ms = 300;
+            manifest
+        });
+        assert_eq!((restorable_ms(&next, &missed), restorable_ms(&last, &next)), (0, 500));
     }
 
     #[tokio::test]

@@ -144,9 +144,23 @@ pub fn through_ms(manifest: &Manifest) -> Option<u64> {
 pub fn restorable_ms(next: &Manifest, latest: &Manifest) -> u64 {
     let moments = |it: &Manifest| Vec::from_iter(it.groups.iter().map(|group| group.through_ms));
     let has_caught_up = moments(next).iter().min() >= moments(latest).iter().max();
-    let has_no_gap = |ms: &u64| next.groups.iter().all(|group| group.gap_ms < *ms);
-    let before = moments(latest).into_iter().min().filter(|ms| has_caught_up && has_no_gap(ms));
-    common_ms(next.groups.iter()).or(before).unwrap_or(0).max(latest.through_ms)
+    let has_no_gap = next.groups.iter().all(|group| group.gap_ms < latest.through_ms.max(1));
+    let before = moments(latest).into_iter().min().filter(|_| has_caught_up && has_no_gap);
+    let common = common_ms(next.groups.iter()).filter(|_| is_past_gaps(latest));
+    common.or(before).unwrap_or(0).max(latest.through_ms)
+}
+
+/// Whether every group was uploaded in or after the round of the last gap. Until then, a base may
+/// have effects whose causes another group lacks, and no entries show that.
+#[must_use]
+pub fn is_past_gaps(manifest: &Manifest) -> bool {
+    let gap_ms = manifest.groups.iter().map(|group| group.gap_ms).max();
+    manifest.groups.iter().map(uploaded_ms).min() >= gap_ms
+}
+
+/// The last round that has uploaded a group to its end.
+fn uploaded_ms(group: &GroupBackup) -> u64 {
+    group.through_ms.max(group.gap_ms)
 }
 
 /// The moment of the round that has last uploaded all these groups, if it is the same for all.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use node_backup::{Backup, Collector, group_in, restorable_ms, through_ms};
+use node_backup::{Backup, Collector, group_in, is_past_gaps, restorable_ms, through_ms};
 use node_core::ids::GroupId;
 use node_core::metadata::MetadataState;
 use quipu_proto::peer::v1::backup_request::Step;
@@ -144,6 +144,7 @@ impl ClusterNode {
         let is_behind = through_ms(&latest) < Some(latest.started_ms)
             || rounds.served_ms.load(Ordering::Relaxed) < wanted_ms;
         if has_news(&next, &latest)
+            || (is_past_gaps(&next) && !is_past_gaps(&latest))
             || (is_behind && through_ms(&next) > through_ms(&latest))
             || started_ms >= latest.started_ms + limits::BACKUP_IDLE_MS
         {
