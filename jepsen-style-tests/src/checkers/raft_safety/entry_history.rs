@@ -114,6 +114,10 @@ impl EntryHistory {
     }
 
     /// Checks that no committed entry was truncated from a log that now ends at `end`.
+    ///
+    /// Before openraft installs a snapshot that conflicts with a log, it truncates all entries that
+    /// the replica does not know to be committed. That is safe: a majority without this replica has
+    /// the conflicting entry, and so all before it.
     pub(super) fn keeps(
         &self,
         group: u32,
@@ -124,11 +128,14 @@ impl EntryHistory {
         let is_committed = |(index, digest): &(&u64, &EntryDigest)| {
             self.committed.get(index).is_some_and(|known| known.id == digest.id)
         };
+        let conflicts = |(index, digest): (&u64, &EntryDigest)| {
+            self.committed.get(index).is_some_and(|known| known.id != digest.id)
+        };
         match log.range(end..).find(is_committed) {
-            Some((_, digest)) => {
+            Some((_, digest)) if !log.range(end..).any(conflicts) => {
                 Err(RaftViolation::CommittedCutOff { group, replica, committed: digest.id })
             }
-            None => Ok(()),
+            _ => Ok(()),
         }
     }
 

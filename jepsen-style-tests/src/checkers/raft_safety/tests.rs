@@ -317,6 +317,20 @@ fn a_log_that_ends_before_a_committed_entry_that_it_had_is_a_violation() {
 }
 
 #[test]
+fn a_log_that_conflicts_with_a_later_commit_may_lose_what_its_replica_did_not_know_committed() {
+    let mut fixture = Fixture::new();
+    (1..=3).for_each(|replica| fixture.write(replica, id(1, 2), 12));
+    fixture.write(1, id(1, 3), 13);
+    assert_eq!(fixture.observe(), Ok(()));
+    fixture.elect(2, 2, &[2, 3]);
+    (2..=3).for_each(|replica| fixture.write(replica, id(2, 3), 23));
+    fixture.live(2).committed = Some(id(2, 3));
+    assert_eq!(fixture.observe(), Ok(()));
+    (fixture.probe(1).entries_start, fixture.probe(1).log_end) = (2, 2);
+    assert_eq!(fixture.observe(), Ok(()));
+}
+
+#[test]
 fn a_leader_that_lacks_what_was_committed_before_its_term_is_a_violation() {
     let mut fixture = Fixture::new();
     for replica in [1, 2] {
