@@ -18,8 +18,8 @@ impl Admin {
     }
 
     /// Begins a round of uploads, and waits for a few seconds. Once `through_ms` has reached this
-    /// answer's `now_ms`, here or in a later [status](Self::backup_status), the backup has all that
-    /// was acknowledged before the call.
+    /// answer's `now_ms` without `problems`, here or in a later [status](Self::backup_status), the
+    /// backup has all that was acknowledged before the call.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT` if the cluster has no object store.

@@ -239,7 +239,15 @@ impl RaftStateMachine<Types> for Machine {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         if !self.state().keeps_snapshots() {
-            return self.build().await;
+            return match self.build().await {
+                // openraft logs both an error and `None`, also after its shutdown. A closed log
+                // purges nothing, so this snapshot need not be durable.
+                Err(_) if self.log.is_closed() => {
+                    let built = self.read(|state| state.snapshot()).await?;
+                    built.map(|(snapshot, _)| as_snapshot(snapshot)).transpose()
+                }
+                built => built,
+            };
         }
         self.read(|state| state.stored_snapshot()).await?.map(as_snapshot).transpose()
     }

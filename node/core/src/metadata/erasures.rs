@@ -144,10 +144,11 @@ impl MetadataState {
 }
 
 impl Erase {
-    /// Whether `1 / divisor` of the time for the erasure has passed.
+    /// Whether `1 / divisor` of the time for the erasure has passed. A request that lies as far in
+    /// the future came from a wrong clock, and must not wait for that time.
     #[must_use]
     pub fn has_used(&self, divisor: u64, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.requested_ms) >= self.within_ms / divisor
+        now_ms.abs_diff(self.requested_ms) >= self.within_ms / divisor
     }
 
     pub(super) fn write(&self, writer: &mut Writer) {
@@ -186,5 +187,24 @@ impl ErasureReport {
             swept_after: reader.option(Reader::u64)?,
             ids: reader.list(ERASURES_OPEN_MAX, 8, Reader::u64)?,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_erasure_from_a_clock_that_is_far_ahead_is_due_at_once() {
+        let erase = Erase {
+            topic: "t".parse().expect("it is valid"),
+            topic_id: TopicId(uuid::Uuid::nil()),
+            partitions: 1,
+            key: KeyDigest::of(TopicId(uuid::Uuid::nil()), b"ada"),
+            requested_ms: 1_000,
+            within_ms: 800,
+        };
+        let is_due = [0, 950, 1_050, 1_100].map(|now_ms| erase.has_used(8, now_ms));
+        assert_eq!(is_due, [true, false, false, true]);
     }
 }

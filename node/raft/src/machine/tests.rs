@@ -142,8 +142,10 @@ async fn a_replica_without_the_snapshot_that_openraft_must_have_does_not_open_an
     assert!(refused.contains("nothing to make a snapshot of"), "{refused}");
 
     // This machine could build a snapshot, but the node is stopping.
-    let (log, machine) = open(engine).await;
+    let (log, mut machine) = open(engine).await;
     log.close();
-    let refused = open_in_openraft(log, machine).await;
+    assert!(machine.get_current_snapshot().await.expect("a late request is no error").is_some());
+    let built = machine.get_snapshot_builder().await.build_snapshot().await;
+    let refused = built.map(drop).expect_err("it can't be stored").to_string();
     assert!(refused.contains("closed"), "{refused}");
 }
