@@ -142,10 +142,17 @@ async fn a_replica_without_the_snapshot_that_openraft_must_have_does_not_open_an
     assert!(refused.contains("nothing to make a snapshot of"), "{refused}");
 
     // This machine could build a snapshot, but the node is stopping.
-    let (log, mut machine) = open(engine).await;
+    let (log, machine) = open(engine).await;
     log.close();
-    assert!(machine.get_current_snapshot().await.expect("a late request is no error").is_some());
-    let built = machine.get_snapshot_builder().await.build_snapshot().await;
-    let refused = built.map(drop).expect_err("it can't be stored").to_string();
+    let refused = open_in_openraft(log, machine).await;
     assert!(refused.contains("closed"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_request_for_a_partitions_snapshot_after_its_log_was_closed_is_no_error() {
+    let engine: Arc<dyn Engine> = Arc::new(with_five_entries());
+    let machine = BareMachine::without_snapshots(GROUP, engine.clone());
+    let (log, mut machine) = open_as(machine, engine).await;
+    log.close();
+    assert!(machine.get_current_snapshot().await.is_ok());
 }
