@@ -366,7 +366,8 @@ enum Step {
 /// Returns `None` if there is nothing to do, or the next step must wait.
 fn next_step(me: ReplicaId, status: &GroupStatus, record: Option<&GroupRecord>) -> Option<Step> {
     let record = record.filter(|record| !record.is_deleted())?;
-    if !status.membership_committed {
+    // A leader that has completed its own removal is about to step down, and must change nothing.
+    if !status.membership_committed || !status.members.contains_key(&me) {
         return None;
     }
     if let Some(missing) =
@@ -441,4 +442,37 @@ fn local_replica_of(
     let founders = if founders.len() == record.founders.len() { founders } else { Vec::new() };
     let since = metadata.applied().map_or(0, |applied| applied.index);
     Some(LocalReplica { group, replica: replica.id, kind, founders, since })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_leader_that_is_no_member_any_more_takes_no_step() {
+        let node = NodeUuid(uuid::Uuid::nil());
+        let [member, removed, missing] = [1, 2, 3].map(ReplicaId);
+        let replicas = [member, missing].map(|id| Placed { id, node, voter: true });
+        let record = GroupRecord {
+            kind: GroupKind::Coordinator,
+            replicas: replicas.into(),
+            founders: Vec::new(),
+            retiring: Vec::new(),
+            topic_was: None,
+        };
+        let status = GroupStatus {
+            role: Role::Leader,
+            term: 1,
+            leader: None,
+            vote_committed: true,
+            last_index: Some(1),
+            voters: [member].into(),
+            members: [(member, node)].into(),
+            joint: false,
+            membership_committed: true,
+            matched: BTreeMap::new(),
+        };
+        assert_eq!(next_step(member, &status, Some(&record)), Some(Step::Add(replicas[1])));
+        assert_eq!(next_step(removed, &status, Some(&record)), None);
+    }
 }
