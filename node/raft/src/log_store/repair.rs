@@ -2,9 +2,9 @@
 //!
 //! Other replicas supply committed entries, which are identical everywhere. The local log may have
 //! an uncommitted suffix that conflicts with them, so a fetched entry is accepted only if it
-//! matches the local log. If the damaged entry's term is known
-//! ([`newest_term`](super::newest_term)), they also supply an entry of that term that is not known
-//! to be committed.
+//! matches the local log. If the damaged entry's term is known, from its neighbours or from
+//! [`newest_term`](super::newest_term), they also supply an entry of that term that is not known to
+//! be committed.
 
 use std::io;
 use std::ops::Range;
@@ -129,6 +129,7 @@ impl GroupLog {
 
     async fn fetch_from_others(&self, index: u64) -> io::Result<Option<StoredEntry>> {
         let term = self.lock().known_term(index);
+        let term = term.or_else(|| self.term_of_neighbours(index));
         if term.is_some() {
             let found = self.repair.fetch(self.group, index, term).await;
             if found.as_ref().is_none_or(|found| Some(found.term) == term) {
@@ -142,6 +143,15 @@ impl GroupLog {
         } else {
             Ok(None)
         }
+    }
+
+    /// Terms never decrease along a log, so an entry between two of the same term has that term.
+    fn term_of_neighbours(&self, index: u64) -> Option<u64> {
+        let intact_term = |index| Some(self.read_whole(index).ok()??.term);
+        let distances = || 1..=limits::REPAIR_LOOK_BACK_MAX;
+        let before = distances().map_while(|it| index.checked_sub(it)).find_map(intact_term)?;
+        let after = distances().map(|it| index + it).find_map(intact_term)?;
+        (before == after).then_some(before)
     }
 
     /// Queues the write of a repaired entry, unless it was purged or the log was truncated since

@@ -163,6 +163,20 @@ async fn an_uncommitted_last_entry_is_repaired_by_its_term() {
 }
 
 #[tokio::test]
+async fn an_uncommitted_entry_of_an_earlier_term_is_repaired_by_the_term_of_its_neighbours() {
+    let read = async |own: &[u64], others: &[u64]| {
+        let disk = disk_with(&entries(own), &[2, 3]);
+        let others = Arc::new(Others { entries: entries(others), committed: false });
+        let log = GroupLog::open_repairing(parts(&disk, others), true).await.ok()?;
+        Some(terms(&log.read(0, 6, usize::MAX).await.ok()?))
+    };
+    let own = [1, 2, 2, 2, 2, 3];
+    assert_eq!(read(&own, &own).await, Some(own.to_vec()));
+    assert_eq!(read(&own, &[1, 2, 2, 4, 4, 4]).await, None, "another entry has that index");
+    assert_eq!(read(&[1, 2, 2, 3, 3, 3], &own).await, None, "the neighbours' terms differ");
+}
+
+#[tokio::test]
 async fn the_term_that_was_known_of_a_truncated_entry_is_not_that_of_its_successor() {
     let (disk, mut store) = appended_on(&[1, 1, 3]).await;
     store.truncate_after(Some(log_id(1, 1))).await.expect("written");
