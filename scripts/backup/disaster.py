@@ -18,11 +18,12 @@ from processes import Failed
 from seaweed import KEY, SECRET, STORE, Seaweed, wait
 
 SMALL_CHECKPOINTS = ["--set", "checkpoint.bytes=262144", "--set", "keys=indexed"]
-TIERED = ["--set", "remote.storage.enable=true", "--set", "local.retention.bytes=300000"]
-TOPICS = {"tiered": [*SMALL_CHECKPOINTS, *TIERED], "local": SMALL_CHECKPOINTS}
+TIERED = ["remote.storage.enable=true", "local.retention.bytes=300000"]
+TOPICS = ["tiered", "local"]
 PARTITIONS = 2
 GROUP = "billing"
 RECORDS_AT_ONCE = 100
+RECORDS_BEFORE = 3_000
 # An append that waited for the store would wait for the whole outage.
 APPEND_SECONDS_MAX = 15
 
@@ -59,7 +60,7 @@ class Load(threading.Thread):
     def run(self) -> None:
         choices = random.Random(1)
         while not self._stop_now.wait(0.05) and self.error is None:
-            topic, key = choices.choice(list(TOPICS)), f"key-{choices.randrange(20)}"
+            topic, key = choices.choice(TOPICS), f"key-{choices.randrange(20)}"
             values = [choices.randbytes(250).hex() for _ in range(RECORDS_AT_ONCE)]
             command = [*self._command, topic, "--key", key, "--delivery-timeout=20s", "-o", "json"]
             began_ms = now_ms()
@@ -82,8 +83,7 @@ def run(binaries: Path, weed: Path, folder: Path, outage_seconds: int) -> None:
             Cluster(binaries, folder / "lost") as cluster,
             Load(binaries, prepare(cluster)) as load,
         ):
-            cluster.quipu("backup", "enable", STORE)
-            wait("records that only the store has", lambda: is_tiered(cluster))
+            turn_tier_on(cluster, load)
             cluster.quipu("consume", "tiered", "--group", GROUP, "-n", 500)
             offsets = group_offsets(cluster)
             survive_outage(cluster, s3, load, outage_seconds)
@@ -116,10 +116,19 @@ def run(binaries: Path, weed: Path, folder: Path, outage_seconds: int) -> None:
 
 
 def prepare(cluster: Cluster) -> Cluster:
-    for topic, settings in TOPICS.items():
-        cluster.quipu("topic", "create", topic, "--partitions", PARTITIONS, *settings)
+    for topic in TOPICS:
+        cluster.quipu("topic", "create", topic, "--partitions", PARTITIONS, *SMALL_CHECKPOINTS)
     cluster.quipu("cluster", "set", "backup.interval.ms=2000")
     return cluster
+
+
+def turn_tier_on(cluster: Cluster, load: Load) -> None:
+    wait("records from before the backup", lambda: len(load.written) >= RECORDS_BEFORE)
+    cluster.quipu("backup", "enable", STORE)
+    cluster.quipu("topic", "set", "tiered", *TIERED)
+    wait("records that only the store has", lambda: is_tiered(cluster))
+    check(load.error is None, f"an append has failed: {load.error}")
+    print(f"turned the tier on under load: {len(load.written)} records, no append failed")
 
 
 def survive_outage(cluster: Cluster, s3: Seaweed, load: Load, seconds: int) -> None:

@@ -124,6 +124,27 @@ fn without_its_store_a_node_appends_and_a_consumer_keeps_its_position() {
 }
 
 #[test]
+fn backup_now_waits_for_every_partition() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, _) = with_store(folder.path(), 3);
+    local.succeed(&words("topic create orders -p 3 -r 1"), "");
+    local.succeed(&["backup", "now"], "");
+    // Only a request starts a round from here on.
+    local.succeed(&words("cluster set backup.interval.ms=3600000"), "");
+    for partition in ["0", "1", "2"] {
+        local.succeed(&["append", "orders", "-p", partition], "a\n");
+    }
+    local.succeed(&["cluster", "kill", "3"], "");
+    let refusal = local.fail(&words("backup now --within 8s"), "");
+    assert!(refusal.contains("the backup is behind") && refusal.contains("orders"), "{refusal}");
+
+    local.succeed(&["cluster", "up"], "");
+    local.succeed(&["backup", "now"], "");
+    local.succeed(&words("restore --topic orders --as copy"), "");
+    assert_eq!(local.succeed(&["read", "copy", "-f", "%s,"], ""), "a,a,a,");
+}
+
+#[test]
 fn a_missing_segment_is_reported_by_health_and_by_a_quick_verification() {
     let folder = tempfile::tempdir().unwrap();
     let (local, store) = with_store(folder.path(), 1);
