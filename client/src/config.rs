@@ -214,7 +214,9 @@ impl Clock {
         })
     }
 
-    pub(crate) fn now_ms(&self) -> i64 {
+    /// Returns the time in milliseconds since 1970.
+    #[must_use]
+    pub fn now_ms(&self) -> i64 {
         (self.0)()
     }
 }

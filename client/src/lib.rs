@@ -45,7 +45,8 @@
 //!
 //! A [`Consumer`] prefetches many partitions and survives failovers without skipping or
 //! repeating a record; [`Groups`] stores an application's committed offsets. A
-//! [`GroupConsumer`] shares topics with the other members of a group.
+//! [`GroupConsumer`] shares topics with the other members of a group, and
+//! [`GroupConsumer::process_by_key`] adds retries and [`DeadLetters`].
 //!
 //! # Events
 //!
@@ -92,6 +93,7 @@ mod compression;
 mod config;
 mod connections;
 mod consumer;
+mod dead_letters;
 mod discovery;
 mod error;
 mod events;
@@ -125,6 +127,9 @@ pub use client::Client;
 pub use compression::Compression;
 pub use config::{Backoff, ClientConfig, Clock, Connector, Socket};
 pub use consumer::{Consumer, ConsumerConfig, Missed, OutOfRange, StartAt};
+pub use dead_letters::{
+    DeadLetter, DeadLetterError, DeadLetterList, DeadLetterStatus, DeadLetters,
+};
 pub use error::{
     AdminError, AppendError, CallError, Code, ConnectError, ConsumeError, ErrorCode, GroupError,
     Outcome, ProduceError, ReadError,
@@ -133,8 +138,8 @@ pub use events::{
     Cause, EventReader, Events, FindOptions, Found, LeftOut, NewEvent, Sought, Trace,
 };
 pub use group::{
-    CommitMode, GroupConfig, GroupConsumeError, GroupConsumer, Listener, PartitionEvent,
-    ProcessError, ResetPolicy,
+    AfterFailure, CommitMode, GroupConfig, GroupConsumeError, GroupConsumer, HandlerConfig,
+    HandlerError, Listener, PartitionEvent, ProcessByKeyError, ProcessError, ResetPolicy,
 };
 pub use group_description::{GroupDescription, GroupMember, PartitionLag};
 pub use groups::{GroupOffset, Groups, GroupsPage};

@@ -2,12 +2,13 @@
 //!
 //! [`heartbeat`] sends heartbeats, [`membership`] is the pure state machine behind them,
 //! `assignment` applies its changes, [`commits`] tracks progress, [`process`] handles partitions
-//! concurrently, and [`background`] runs other coordinator requests. The assignment changes only
-//! inside the application's own calls, while it waits for a record and has finished with the
-//! earlier ones.
+//! concurrently and [`by_key`] keys, and [`background`] runs other coordinator requests.
+//! The assignment changes only inside the application's own calls, while it waits for a record and
+//! has finished with the earlier ones.
 
 mod assignment;
 mod background;
+mod by_key;
 mod commits;
 mod config;
 mod error;
@@ -35,6 +36,7 @@ use crate::consumer::{Consumer, Missed};
 use crate::error::{CallError, Code, ConnectError, ConsumeError, ErrorCode};
 use crate::record::{ConsumedRecord, TopicPartition};
 
+pub use by_key::{AfterFailure, HandlerConfig, HandlerError, ProcessByKeyError};
 pub use config::{CommitMode, GroupConfig, Listener, PartitionEvent, ResetPolicy};
 pub use error::GroupConsumeError;
 pub use process::ProcessError;

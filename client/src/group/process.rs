@@ -49,6 +49,11 @@ pub(super) struct Work {
 }
 
 impl Work {
+    /// Work that keeps the partition's commits at this offset.
+    pub(super) fn at(offset: u64) -> Arc<Work> {
+        Arc::new(Work { done: offset.into(), end: offset, halted: false.into() })
+    }
+
     pub(super) fn done(&self) -> u64 {
         self.done.load(Ordering::Acquire)
     }

@@ -1,0 +1,245 @@
+//! A group's dead letters: the records that its handlers gave up on, and those that wait behind
+//! them.
+//!
+//! They are in a compacted topic, by origin. A retry rewrites a letter with another status, and the
+//! member that owns its partition then handles it; a tombstone removes it. `format` has the records
+//! (docs/formats/dead-letters.md), and `index` is what a member remembers of them.
+
+mod format;
+mod index;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::{
+    AdminError, AppendError, AppendOptions, AppendRecord, Client, ConsumedRecord, FetchOptions,
+    NewTopic, Outcome, ReadError,
+};
+
+pub(crate) use index::{Index, Sequence};
+
+/// An append ends with the letter that reaches this size.
+const APPEND_BYTES: usize = 1 << 20;
+
+/// The dead letters of one consumer group.
+#[derive(Debug, Clone)]
+pub struct DeadLetters {
+    client: Client,
+    topic: String,
+}
+
+/// A record that [`GroupConsumer::process_by_key`](crate::GroupConsumer::process_by_key) has set
+/// aside.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetter {
+    /// A copy of the record, with its topic, partition and offset. It has no leader epoch.
+    pub record: ConsumedRecord,
+    /// What happens to it next.
+    pub status: DeadLetterStatus,
+    /// How often a handler has failed on it.
+    pub attempts: u32,
+    /// The last error; empty if there was no attempt.
+    pub error: String,
+    /// When the letter was last written, in milliseconds since 1970.
+    pub written_at_ms: i64,
+}
+
+/// What happens to a dead letter next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeadLetterStatus {
+    /// Nothing, until somebody retries or drops it.
+    Failed,
+    /// It is handled when the earlier letters of its key are gone.
+    Waiting,
+    /// Somebody has asked for a retry, which a member has not finished yet.
+    Retry,
+}
+
+/// The result of [`DeadLetters::list`].
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DeadLetterList {
+    /// Sorted by topic, partition and offset.
+    pub letters: Vec<DeadLetter>,
+    /// The offsets of the topic's records that are no dead letters. Members ignore them.
+    pub foreign_offsets: Vec<u64>,
+}
+
+/// The topic of a group's dead letters can't be used.
+#[derive(Debug, Clone, PartialEq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DeadLetterError {
+    /// It can't be created.
+    #[error(transparent)]
+    Create(#[from] AdminError),
+    /// It can't be read.
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    /// It can't be appended to.
+    #[error(transparent)]
+    Append(#[from] AppendError),
+}
+
+impl Client {
+    /// Returns the API for a group's dead letters.
+    #[must_use]
+    pub fn dead_letters(&self, group: &str) -> DeadLetters {
+        DeadLetters { client: self.clone(), topic: format!("{group}{}", DeadLetters::TOPIC_SUFFIX) }
+    }
+}
+
+impl DeadLetters {
+    /// Follows the group's name in the name of its topic.
+    pub const TOPIC_SUFFIX: &str = ".dead-letters";
+
+    /// Returns all letters.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC` if the group has never had a handler with dead letters.
+    pub async fn list(&self) -> Result<DeadLetterList, DeadLetterError> {
+        let (mut latest, mut offset) = (BTreeMap::new(), 0);
+        let mut end = u64::MAX;
+        while offset < end {
+            let records;
+            (records, offset) = self.read(offset, &mut end).await?;
+            for record in records {
+                let letter = record.value.is_some().then(|| format::letter(&record));
+                latest.insert(record.key, letter.map(|letter| letter.ok_or(record.offset)));
+            }
+        }
+        let mut list = DeadLetterList::default();
+        for found in latest.into_values().flatten() {
+            match found {
+                Ok(letter) => list.letters.push(letter),
+                Err(offset) => list.foreign_offsets.push(offset),
+            }
+        }
+        list.letters.sort_by(|a, b| a.position().cmp(&b.position()));
+        Ok(list)
+    }
+
+    /// Asks the group's members to handle these letters again. If none is running, the next does.
+    ///
+    /// # Errors
+    /// If an append fails. Some of the letters may be retried even so.
+    pub async fn retry(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
+        let status = DeadLetterStatus::Retry;
+        let marked = |it: &DeadLetter| format::record(&DeadLetter { status, ..it.clone() });
+        self.write(letters.iter().map(marked).collect()).await
+    }
+
+    /// Removes these letters unhandled. The records that wait behind them are then handled.
+    ///
+    /// # Errors
+    /// If an append fails. Some of the letters may be removed even so.
+    pub async fn remove(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
+        let tombstones = letters.iter().map(|letter| format::tombstone(&letter.record));
+        self.write(tombstones.collect()).await
+    }
+
+    /// Creates the topic, unless it exists.
+    pub(crate) async fn create(&self) -> Result<(), DeadLetterError> {
+        let admin = self.client.admin();
+        match admin.describe_topic(&self.topic).await {
+            Err(AdminError::UnknownTopic { .. }) => {}
+            described => return Ok(described.map(drop)?),
+        }
+        let mut topic = NewTopic::new(&self.topic, 1);
+        let settings = [("cleanup.policy", "compact"), ("max.batch.bytes", "33554432")];
+        topic.configs = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        match admin.create_topic(topic).await {
+            Ok(_) | Err(AdminError::TopicExists { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Returns the letter at this offset of the topic; `None` if it was compacted or erased.
+    pub(crate) async fn get(&self, offset: u64) -> Result<Option<DeadLetter>, DeadLetterError> {
+        let one_batch = FetchOptions { max_bytes: 1, ..FetchOptions::default() };
+        let fetched = self.client.fetch(&self.topic, 0, offset, one_batch).await?;
+        Ok(fetched.records.first().filter(|it| it.offset == offset).and_then(format::letter))
+    }
+
+    pub(crate) async fn put(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
+        self.write(letters.iter().map(format::record).collect()).await
+    }
+
+    /// Returns records and the next offset. Lowers `end` to the topic's end.
+    async fn read(
+        &self,
+        offset: u64,
+        end: &mut u64,
+    ) -> Result<(Vec<ConsumedRecord>, u64), ReadError> {
+        // A fetch below the end returns nothing while a transaction is open there.
+        let max_wait = if *end == u64::MAX { Duration::ZERO } else { Duration::from_secs(1) };
+        let options = FetchOptions { min_bytes: 1, max_wait, ..FetchOptions::default() };
+        match self.client.fetch(&self.topic, 0, offset, options).await {
+            Ok(fetched) => {
+                *end = fetched.high_watermark.min(*end);
+                Ok((fetched.records, fetched.next_offset))
+            }
+            Err(ReadError::OffsetOutOfRange { log_start_offset, .. })
+                if offset < log_start_offset =>
+            {
+                Ok((Vec::new(), log_start_offset))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn write(&self, mut records: Vec<AppendRecord>) -> Result<(), DeadLetterError> {
+        while !records.is_empty() {
+            let mut bytes = 0;
+            let fits = |record: &&AppendRecord| {
+                let before = bytes;
+                bytes += 300 + record.value.as_ref().map_or(0, |value| value.len());
+                before < APPEND_BYTES
+            };
+            let batch = records.drain(..records.iter().take_while(fits).count()).collect();
+            self.client.append(&self.topic, 0, batch, AppendOptions::default()).await?;
+        }
+        Ok(())
+    }
+}
+
+impl DeadLetter {
+    pub(crate) fn new(record: ConsumedRecord, status: DeadLetterStatus) -> DeadLetter {
+        DeadLetter { record, status, attempts: 0, error: String::new(), written_at_ms: 0 }
+    }
+
+    /// Returns where the record came from, as `TOPIC/PARTITION:OFFSET`. This identifies the letter.
+    #[must_use]
+    pub fn origin(&self) -> String {
+        format::origin(&self.record)
+    }
+
+    fn position(&self) -> (&str, u32, u64) {
+        (&self.record.topic, self.record.partition, self.record.offset)
+    }
+}
+
+impl DeadLetterStatus {
+    /// Returns `failed`, `waiting` or `retry`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            DeadLetterStatus::Failed => "failed",
+            DeadLetterStatus::Waiting => "waiting",
+            DeadLetterStatus::Retry => "retry",
+        }
+    }
+}
+
+impl DeadLetterError {
+    /// Whether the same call may succeed later. Repeating one with an unknown outcome is harmless.
+    #[must_use]
+    pub fn retriable(&self) -> bool {
+        let (retriable, outcome) = match self {
+            DeadLetterError::Create(error) => (error.retriable(), error.outcome()),
+            DeadLetterError::Read(error) => (error.retriable(), error.outcome()),
+            DeadLetterError::Append(error) => (error.retriable(), error.outcome()),
+        };
+        retriable || outcome == Outcome::Unknown
+    }
+}

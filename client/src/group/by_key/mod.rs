@@ -1,0 +1,180 @@
+//! Handles the records of different keys concurrently, with retries and dead letters.
+//!
+//! `schedule` orders the jobs of each key, and `worker` runs them. This file feeds the schedule
+//! from the consumer, and keeps the commits behind its first unfinished record.
+
+mod config;
+mod schedule;
+mod worker;
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, sleep_until};
+
+use self::schedule::Schedule;
+use self::worker::Worker;
+use super::process::Work;
+use super::{GroupConsumeError, GroupConsumer, next_batch};
+use crate::dead_letters::Index;
+use crate::{ConsumedRecord, DeadLetterError, StartAt, TopicPartition};
+
+pub use config::{AfterFailure, HandlerConfig, HandlerError, ProcessByKeyError};
+
+/// How often a member looks for dead letters that were retried or dropped.
+const REFRESH_EVERY: Duration = Duration::from_secs(1);
+
+impl GroupConsumer {
+    /// Calls `handle` for each record: for different keys concurrently, and for one key in order.
+    /// A record on which it keeps failing becomes a [dead letter](crate::DeadLetters). Returns
+    /// after `stop` completes and the running handlers have finished.
+    ///
+    /// Delivery is at least once. The group's offset never passes a record that is neither handled
+    /// nor a dead letter, so after a crash or a rebalance the later ones come again too. As in
+    /// [`GroupConsumer::process`], this call polls the handlers, and a lost session drops them.
+    ///
+    /// ```no_run
+    /// # use quipu_client::{Client, ConsumedRecord, GroupConfig, HandlerConfig};
+    /// # async fn charge(_: ConsumedRecord) -> std::io::Result<()> { Ok(()) }
+    /// # async fn example(client: Client) -> Result<(), Box<dyn std::error::Error>> {
+    /// let mut consumer = client.group_consumer(GroupConfig::new("billing", ["orders"]))?;
+    /// let config = HandlerConfig { at_once: 200, ..HandlerConfig::default() };
+    /// consumer.process_by_key(config, std::future::pending(), charge).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    /// An error of the cluster that is not retriable. Errors of the handler don't end this call.
+    pub async fn process_by_key<H, W, E>(
+        &mut self,
+        config: HandlerConfig,
+        stop: impl Future<Output = ()>,
+        handle: H,
+    ) -> Result<(), ProcessByKeyError>
+    where
+        H: Fn(ConsumedRecord) -> W,
+        W: Future<Output = Result<(), E>>,
+        E: Into<HandlerError>,
+    {
+        let index = Index::new(self.client.dead_letters(&self.config.group));
+        let in_order = config.after_failure == AfterFailure::Wait;
+        let permits = Semaphore::new(config.at_once.clamp(1, Semaphore::MAX_PERMITS));
+        let worker = Worker { client: self.client.clone(), config, index: &index, permits, handle };
+        let (mut schedule, mut jobs) = (Schedule::new(&index, in_order), FuturesUnordered::new());
+        // The earlier owner of a partition may have written dead letters, so nothing starts until
+        // the index was refreshed AFTER the partition was assigned.
+        let mut refresh = refreshed(&index, Duration::ZERO, true).boxed();
+        let (mut has_topic, mut is_fresh) = (false, false);
+        let mut stop = pin!(stop);
+        let mut ending: Option<Result<(), ProcessByKeyError>> = None;
+        loop {
+            if self.is_another_membership() || self.heartbeat.ended().is_some() {
+                (schedule, jobs) = (Schedule::new(&index, in_order), FuturesUnordered::new());
+            } else {
+                let hold = |(key, offset): (&TopicPartition, u64)| (key.clone(), Work::at(offset));
+                self.in_progress = schedule.unfinished().map(hold).collect();
+            }
+            let mut halted = self.revoked();
+            let ends =
+                |owned: &&TopicPartition| ending.is_some() || !self.current.contains_key(owned);
+            halted.extend(schedule.owned().filter(ends).cloned());
+            let is_idle = self.halt(&mut schedule, &halted).await;
+            if is_idle && ending.is_some() {
+                break;
+            }
+            let followed = if is_idle { self.reconcile() } else { self.commit_meanwhile() };
+            if let Some(error) = followed.err().filter(|error| !error.retriable()) {
+                ending.get_or_insert(Err(error.into()));
+                if is_idle {
+                    continue;
+                }
+            }
+            if self.current.keys().filter(|assigned| schedule.own(assigned)).count() > 0 {
+                (refresh, is_fresh) =
+                    (refreshed(&index, Duration::ZERO, !has_topic).boxed(), false);
+            }
+            let takes = is_fresh && ending.is_none() && schedule.has_room();
+            tokio::select! {
+                biased;
+                () = &mut stop, if ending.is_none() => ending = Some(Ok(())),
+                () = self.heartbeat.changed.notified() => {}
+                () = sleep_until(self.commit_at) => {}
+                () = self.background.ended() => {}
+                result = &mut refresh => {
+                    match result {
+                        Ok(()) => {
+                            (has_topic, is_fresh) = (true, true);
+                            let due = schedule.due_letters();
+                            jobs.extend(due.into_iter().map(|job| worker.run(job)));
+                        }
+                        Err(error) if error.retriable() => tracing::debug!(%error, "read again"),
+                        Err(error) => drop(ending.get_or_insert(Err(error.into()))),
+                    }
+                    refresh = refreshed(&index, REFRESH_EVERY, !has_topic).boxed();
+                }
+                batch = next_batch(&mut self.consumer), if takes => match batch {
+                    Ok(records) => {
+                        let new = records.into_iter().filter_map(|record| schedule.add(record));
+                        jobs.extend(new.map(|job| worker.run(job)));
+                    }
+                    Err(error) if error.retriable() => tracing::debug!(%error, "read on"),
+                    Err(error) => ending = Some(Err(GroupConsumeError::from(error).into())),
+                },
+                Some(first) = jobs.next() => {
+                    let ready = std::iter::from_fn(|| jobs.next().now_or_never().flatten());
+                    for (sequence, finished) in Vec::from_iter([first].into_iter().chain(ready)) {
+                        let finished = finished.unwrap_or_else(|error| {
+                            schedule.halt(&sequence.topic_partition);
+                            ending.get_or_insert(Err(error.into()));
+                            Vec::new()
+                        });
+                        jobs.extend(schedule.next(sequence, &finished).map(|job| worker.run(job)));
+                    }
+                }
+            }
+        }
+        let committed = if self.commits_itself() { self.commit().await } else { Ok(()) };
+        ending.unwrap_or(Ok(())).and(committed.map_err(Into::into))
+    }
+
+    /// Starts no more handlers in these partitions. Once all have finished, moves the consumer back
+    /// to the first unfinished records, and returns `true`.
+    async fn halt(&mut self, schedule: &mut Schedule<'_>, partitions: &[TopicPartition]) -> bool {
+        // The consumer's calls fail only for a partition that it does not read any more.
+        for halted in partitions {
+            schedule.halt(halted);
+            drop(self.consumer.pause(&halted.topic, halted.partition));
+        }
+        let Some(halted) = schedule.take_halted() else { return false };
+        for (halted, unfinished) in halted {
+            let TopicPartition { topic, partition } = &halted;
+            if let Some(offset) = unfinished {
+                drop(
+                    Box::pin(self.consumer.seek(topic, *partition, StartAt::Offset(offset))).await,
+                );
+            }
+            self.in_progress.remove(&halted);
+            if !self.is_paused(topic, *partition) {
+                drop(self.consumer.resume(topic, *partition));
+            }
+        }
+        true
+    }
+
+    /// Does the part of [`GroupConsumer::reconcile`] that gives no partition up.
+    fn commit_meanwhile(&mut self) -> Result<(), GroupConsumeError> {
+        self.commit_what_is_due();
+        self.apply_task_results()
+    }
+}
+
+async fn refreshed(index: &Index, pause: Duration, creates: bool) -> Result<(), DeadLetterError> {
+    sleep(pause).await;
+    if creates {
+        index.topic.create().await?;
+    }
+    index.refresh().await
+}

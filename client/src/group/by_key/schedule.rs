@@ -1,0 +1,165 @@
+//! Decides what each key does next, and how far a partition is finished. It does no I/O.
+//!
+//! Invariant: a sequence has at most one job, and is in `queues` exactly while it has one.
+//! A record is finished when it is handled, or stored as a dead letter.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use tokio::sync::watch;
+
+use crate::dead_letters::{Index, Sequence};
+use crate::{ConsumedRecord, TopicPartition};
+
+/// Reading pauses at this many unfinished records, or bytes of them.
+const RECORDS_MAX: usize = 20_000;
+const BYTES_MAX: usize = 64 << 20;
+
+/// A sequence that is working through its dead letters stores new records behind them from this
+/// count on, so that they don't use up the limits above.
+const QUEUED_BEHIND_LETTERS_MAX: usize = 100;
+
+pub(super) struct Schedule<'a> {
+    index: &'a Index,
+    /// Whether records wait behind the dead letters of their key.
+    in_order: bool,
+    partitions: BTreeMap<TopicPartition, Partition>,
+    record_count: usize,
+    record_bytes: usize,
+}
+
+#[derive(Default)]
+struct Partition {
+    /// The size of each unfinished record, by offset.
+    unfinished: BTreeMap<u64, usize>,
+    queues: BTreeMap<Sequence, VecDeque<ConsumedRecord>>,
+    /// Once it is set, no handler is called for this partition any more.
+    is_halted: watch::Sender<bool>,
+}
+
+pub(super) struct Job {
+    pub(super) sequence: Sequence,
+    pub(super) step: Step,
+    pub(super) is_halted: watch::Receiver<bool>,
+}
+
+pub(super) enum Step {
+    Handle(ConsumedRecord),
+    /// Handles the dead letter at this offset of their topic.
+    HandleLetter(u64),
+    /// Stores records behind a dead letter.
+    Store(Vec<ConsumedRecord>),
+}
+
+impl<'a> Schedule<'a> {
+    pub(super) fn new(index: &'a Index, in_order: bool) -> Self {
+        Schedule { index, in_order, partitions: BTreeMap::new(), record_count: 0, record_bytes: 0 }
+    }
+
+    pub(super) fn has_room(&self) -> bool {
+        self.record_count < RECORDS_MAX && self.record_bytes < BYTES_MAX
+    }
+
+    /// Starts to schedule a partition. Returns whether it is new.
+    pub(super) fn own(&mut self, topic_partition: &TopicPartition) -> bool {
+        let is_new = !self.partitions.contains_key(topic_partition);
+        if is_new {
+            self.partitions.insert(topic_partition.clone(), Partition::default());
+        }
+        is_new
+    }
+
+    pub(super) fn owned(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.partitions.keys()
+    }
+
+    /// Queues a record of an owned partition. Returns a job unless its sequence has one.
+    pub(super) fn add(&mut self, record: ConsumedRecord) -> Option<Job> {
+        let sequence = Sequence::of(&record);
+        let partition = self.partitions.get_mut(&sequence.topic_partition)?;
+        let bytes = record.view().size_bytes();
+        partition.unfinished.insert(record.offset, bytes);
+        self.record_count += 1;
+        self.record_bytes += bytes;
+        if let Some(queue) = partition.queues.get_mut(&sequence) {
+            queue.push_back(record);
+            return None;
+        }
+        partition.queues.insert(sequence.clone(), [record].into());
+        self.next(sequence, &[])
+    }
+
+    /// Returns jobs for the dead letters that are due, of sequences that have no job.
+    pub(super) fn due_letters(&mut self) -> Vec<Job> {
+        let due = self.index.due(self.in_order);
+        let job = |sequence: Sequence| {
+            let queues = &mut self.partitions.get_mut(&sequence.topic_partition)?.queues;
+            if queues.contains_key(&sequence) || queues.len() >= RECORDS_MAX {
+                return None;
+            }
+            queues.insert(sequence.clone(), VecDeque::new());
+            self.next(sequence, &[])
+        };
+        due.into_iter().filter_map(job).collect()
+    }
+
+    /// Ends a sequence's job, which has finished these offsets. Returns its next job.
+    pub(super) fn next(&mut self, sequence: Sequence, finished: &[u64]) -> Option<Job> {
+        let index = self.index;
+        let partition = self.partitions.get_mut(&sequence.topic_partition)?;
+        let queue = partition.queues.get_mut(&sequence)?;
+        // A record comes again after a crash, although it is a dead letter already.
+        let mut stored = Vec::new();
+        while let Some(record) = queue.pop_front_if(|it| index.has(&sequence, it.offset)) {
+            stored.push(record.offset);
+        }
+        for bytes in finished.iter().chain(&stored).filter_map(|it| partition.unfinished.remove(it))
+        {
+            self.record_count -= 1;
+            self.record_bytes -= bytes;
+        }
+        let waits = queue.front().is_some_and(|it| index.has_before(&sequence, it.offset));
+        let waits = waits && self.in_order;
+        let step = match index.next_due(&sequence, self.in_order) {
+            _ if *partition.is_halted.borrow() => None,
+            Some(at) if !waits || queue.len() < QUEUED_BEHIND_LETTERS_MAX => {
+                Some(Step::HandleLetter(at))
+            }
+            _ if waits => {
+                let is_new = |it: &&ConsumedRecord| !index.has(&sequence, it.offset);
+                Some(Step::Store(queue.drain(..queue.iter().take_while(is_new).count()).collect()))
+            }
+            _ => queue.pop_front().map(Step::Handle),
+        };
+        if step.is_none() {
+            partition.queues.remove(&sequence);
+        }
+        Some(Job { step: step?, sequence, is_halted: partition.is_halted.subscribe() })
+    }
+
+    pub(super) fn halt(&self, topic_partition: &TopicPartition) {
+        if let Some(partition) = self.partitions.get(topic_partition) {
+            partition.is_halted.send_if_modified(|is_set| !std::mem::replace(is_set, true));
+        }
+    }
+
+    /// Forgets the halted partitions, and returns them with their first unfinished offsets. `None`
+    /// while one of them has a job.
+    pub(super) fn take_halted(&mut self) -> Option<Vec<(TopicPartition, Option<u64>)>> {
+        let is_halted = |partition: &Partition| *partition.is_halted.borrow();
+        if self.partitions.values().any(|it| is_halted(it) && !it.queues.is_empty()) {
+            return None;
+        }
+        let halted = self.partitions.extract_if(.., |_, partition| is_halted(partition));
+        let forget = |(topic_partition, Partition { unfinished, .. })| {
+            self.record_count -= unfinished.len();
+            self.record_bytes -= unfinished.values().sum::<usize>();
+            (topic_partition, unfinished.into_keys().next())
+        };
+        Some(halted.map(forget).collect())
+    }
+
+    /// The first unfinished offset of each partition that has one.
+    pub(super) fn unfinished(&self) -> impl Iterator<Item = (&TopicPartition, u64)> {
+        self.partitions.iter().filter_map(|(key, it)| Some((key, *it.unfinished.keys().next()?)))
+    }
+}
