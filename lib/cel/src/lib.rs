@@ -3,13 +3,14 @@
 //! The crate `cel` parses and evaluates. This crate adds what a server needs to run untrusted
 //! expressions: they are checked once, read only the fields they name, and do bounded work.
 //!
-//! - `filter` and `fold` are the two uses; `comparison` is a fast path for simple filters.
+//! - `filter`, `fold` and `expression` are its uses; `comparison` speeds up simple filters.
 //! - `program` is a compiled expression, `prepare` checks it, and `error` reports its errors.
 //! - `input` reads the parts of an event; `json` converts its data.
 //! - `guard` bounds the work; `functions` replaces some of the interpreter's functions.
 
 mod comparison;
 mod error;
+mod expression;
 mod filter;
 mod fold;
 mod functions;
@@ -22,6 +23,7 @@ mod program;
 mod tests;
 
 pub use error::ExpressionError;
+pub use expression::{EvaluationError, Expression};
 pub use filter::{Filter, Outcome, TooCostlyError, Verdict};
 pub use fold::{Fold, FoldError};
 pub use guard::catches_panics;

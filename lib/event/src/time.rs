@@ -46,7 +46,8 @@ pub fn rfc3339_ms(text: &str) -> Option<i64> {
 }
 
 /// Formats a result of [`time_ms`], all of which are within `chrono`'s range.
-pub(crate) fn rfc3339(ms: i64) -> String {
+#[must_use]
+pub fn rfc3339(ms: i64) -> String {
     format!("{:?}", DateTime::from_timestamp_millis(ms).unwrap_or_default())
 }
 

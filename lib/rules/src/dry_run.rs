@@ -1,0 +1,181 @@
+//! Plays rules over events without writing anything. Outputs go on to the rules that read them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use quipu_client::{AdminError, Client, ConsumedRecord, EventReader, GroupOffset, Position};
+use quipu_event::Attribute;
+
+use crate::engine::output::Input;
+use crate::engine::{Counts, Engine, Limits, Progress, checked_time};
+use crate::error::RunError;
+use crate::inputs::Inputs;
+use crate::rule::{Kind, Rules};
+
+/// One event may lead to this many outputs; more are taken for rules that feed each other for ever.
+const OUTPUTS_MAX: usize = 100_000;
+
+pub struct DryRun<'a> {
+    rules: &'a Rules,
+    engines: Vec<Engine>,
+    now_ms: i64,
+    /// How many outputs each topic has got, which numbers them.
+    offsets: BTreeMap<String, u64>,
+    /// What the rules would emit, until the caller takes it.
+    pub outputs: Vec<ConsumedRecord>,
+}
+
+/// Reads the rules' topics from their start, merged by event time.
+pub struct History {
+    inputs: Inputs,
+    ends: Vec<u64>,
+}
+
+impl<'a> DryRun<'a> {
+    #[must_use]
+    pub fn new(rules: &'a Rules, now_ms: i64) -> Self {
+        let limits = Limits { record_bytes_max: usize::MAX, needs_key: false };
+        let engines = (0..).zip(&rules.rules);
+        let engines =
+            engines.map(|(seed, it)| Engine::new(it.clone(), Progress::default(), limits, seed));
+        DryRun {
+            rules,
+            engines: engines.collect(),
+            now_ms,
+            offsets: BTreeMap::new(),
+            outputs: Vec::new(),
+        }
+    }
+
+    /// Plays one event, unless these rules have emitted it: they emit it again.
+    ///
+    /// # Errors
+    /// If rules feed each other without an end.
+    pub fn play(&mut self, record: &ConsumedRecord, reader: &EventReader) -> Result<(), RunError> {
+        let event = reader.event(record);
+        let source = event.attribute(Attribute::Source);
+        if self.rules.rules.iter().any(|rule| source.as_deref() == Some(rule.source.as_bytes())) {
+            return Ok(());
+        }
+        let time_ms = checked_time(&event, self.now_ms);
+        if let Some(time_ms) = time_ms {
+            self.fire_until(time_ms.min(self.now_ms))?;
+        }
+        self.offer(record, reader);
+        self.pass_outputs_on()
+    }
+
+    /// Lets all time pass, as it does if no further event comes.
+    ///
+    /// # Errors
+    /// As [`DryRun::play`].
+    pub fn finish(&mut self) -> Result<(), RunError> {
+        // An output may set a timer in the next rule, and so on for ever if rules form a cycle.
+        for _ in 0..self.engines.len() {
+            let last_ms = self.engines.iter().filter_map(|it| it.store.last_timer_ms()).max();
+            let Some(time_ms) = last_ms else { break };
+            self.now_ms = self.now_ms.max(time_ms);
+            self.fire_until(time_ms)?;
+        }
+        Ok(())
+    }
+
+    /// Returns each rule's name and counts, and the lines of its fold that skipped every event.
+    pub fn summary(&self) -> impl Iterator<Item = (&str, Counts, Vec<String>)> {
+        self.engines.iter().map(|Engine { rule, progress, applied, .. }| {
+            let unapplied = match &rule.kind {
+                Kind::Window { fold, .. } | Kind::Threshold { fold, .. } => fold.unapplied(applied),
+                _ => Vec::new(),
+            };
+            (&*rule.name, progress.counts, unapplied)
+        })
+    }
+
+    /// Fires the timers of all rules in the order of their times.
+    fn fire_until(&mut self, time_ms: i64) -> Result<(), RunError> {
+        loop {
+            let timers =
+                self.engines.iter_mut().filter_map(|it| Some((it.store.next_timer()?.0, it)));
+            match timers.min_by_key(|(due_ms, _)| *due_ms) {
+                Some((due_ms, engine)) if due_ms <= time_ms => engine.fire_next(due_ms),
+                _ => return Ok(()),
+            };
+            self.pass_outputs_on()?;
+        }
+    }
+
+    fn offer(&mut self, record: &ConsumedRecord, reader: &EventReader) {
+        for engine in self.engines.iter_mut().filter(|it| it.rule.from.contains(&record.topic)) {
+            // Each rule gets its own, since an event remembers what could not be read.
+            let time_ms = checked_time(&reader.event(record), self.now_ms);
+            if let Some(time_ms) = time_ms {
+                engine.advance(time_ms, self.now_ms);
+            }
+            while engine.fire_next(i64::MIN) {}
+            engine.apply(Input { topic: &record.topic, event: &reader.event(record) }, time_ms);
+            drop(engine.store.take_changes());
+        }
+    }
+
+    fn pass_outputs_on(&mut self) -> Result<(), RunError> {
+        let mut queue = VecDeque::new();
+        for _ in 0..OUTPUTS_MAX {
+            queue.extend(self.engines.iter_mut().flat_map(|engine| engine.outputs.drain(..)));
+            let Some(output) = queue.pop_front() else { return Ok(()) };
+            let count = self.offsets.entry(output.topic.clone()).or_default();
+            *count += 1;
+            let record = ConsumedRecord {
+                topic: output.topic,
+                partition: 0,
+                offset: *count - 1,
+                timestamp_ms: output.timestamp_ms.unwrap_or_default(),
+                key: output.key,
+                value: output.value,
+                headers: output.headers,
+                leader_epoch: 0,
+            };
+            self.offer(&record, &EventReader::default());
+            self.outputs.push(record);
+        }
+        let busiest = self.engines.iter().max_by_key(|engine| engine.progress.counts.emitted);
+        let rule = &busiest.expect("a file has a rule").rule;
+        Err(rule.error("it and other rules feed each other without an end").into())
+    }
+}
+
+impl History {
+    /// Notes where the topics end now. One that only a rule fills need not exist.
+    ///
+    /// # Errors
+    /// If another topic is missing, or the cluster does not answer.
+    pub async fn open(client: &Client, rules: &Rules) -> Result<History, RunError> {
+        let (mut starts, mut ends) = (Vec::new(), Vec::new());
+        for name in rules.inputs() {
+            let topic = match client.admin().describe_topic(name).await {
+                Err(AdminError::UnknownTopic { .. }) if rules.writes(name) => continue,
+                described => described?,
+            };
+            for partition in topic.partitions.iter().map(|it| it.partition) {
+                let offsets = client.list_offsets(name, partition, Position::Earliest).await?;
+                starts.push(GroupOffset::new(name, partition, offsets.offset));
+                ends.push(offsets.high_watermark);
+            }
+        }
+        Ok(History { inputs: Inputs::new(client.clone(), starts, true), ends })
+    }
+
+    /// Plays some more events. Returns `false` after the last.
+    ///
+    /// # Errors
+    /// If a read fails, or as [`DryRun::play`].
+    pub async fn play(&mut self, run: &mut DryRun<'_>) -> Result<bool, RunError> {
+        self.inputs.fetch(Duration::from_millis(10), run.now_ms).await?;
+        while let Some((at, next)) = self.inputs.peek() {
+            if next.record.offset < self.ends[at] {
+                run.play(&next.record, &next.reader)?;
+            }
+            self.inputs.pop(at);
+        }
+        Ok(self.inputs.positions().iter().zip(&self.ends).any(|(it, end)| it.offset < *end))
+    }
+}

@@ -1,0 +1,72 @@
+//! Why a file is refused, and why a runner ends.
+
+use quipu_client::{
+    AdminError, AppendError, CallError, Code, ConnectError, ErrorCode, GroupConsumeError,
+    GroupError, Outcome, ProcessByKeyError, ReadError,
+};
+
+/// A file of rules is wrong, or does not fit the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {cause}")]
+pub struct FileError {
+    /// Starts at 1.
+    pub line: usize,
+    pub cause: String,
+}
+
+/// Why a runner can't go on.
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// A call of the cluster has failed.
+    #[error("{source}")]
+    Cluster {
+        source: Box<dyn std::error::Error + Send + Sync>,
+        /// Starting again from what is stored may succeed.
+        may_pass: bool,
+    },
+    #[error("topic {topic} has a record at offset {offset} that no runner of this release wrote")]
+    Foreign { topic: String, offset: u64 },
+    #[error("rule {rule}")]
+    Rule { rule: String, source: Box<RunError> },
+}
+
+impl RunError {
+    pub(crate) fn may_pass(&self) -> bool {
+        matches!(self, RunError::Cluster { may_pass: true, .. })
+    }
+}
+
+/// A conflict or a regression means that another runner, or an operator, has changed a task.
+fn may_pass(code: Code, outcome: Outcome, retriable: bool) -> bool {
+    let changed = [ErrorCode::KeyVersionConflict, ErrorCode::OffsetRegression];
+    retriable || outcome == Outcome::Unknown || changed.map(Code::Server).contains(&code)
+}
+
+macro_rules! from_cluster {
+    ($($error:ty),*) => {$(
+        impl From<$error> for RunError {
+            fn from(error: $error) -> RunError {
+                let may_pass = may_pass(error.code(), error.outcome(), error.retriable());
+                RunError::Cluster { source: error.into(), may_pass }
+            }
+        }
+    )*};
+}
+
+from_cluster!(
+    AdminError,
+    AppendError,
+    CallError,
+    ConnectError,
+    GroupConsumeError,
+    GroupError,
+    ReadError
+);
+
+impl From<ProcessByKeyError> for RunError {
+    fn from(error: ProcessByKeyError) -> RunError {
+        RunError::Cluster { source: error.into(), may_pass: false }
+    }
+}

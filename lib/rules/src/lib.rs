@@ -1,0 +1,30 @@
+//! Rules that route, count and watch events, exactly once (docs/rules.md, docs/adr/0021-rules.md).
+//!
+//! A runner is an ordinary client: the nodes know nothing of rules.
+//!
+//! - `file` reads a file of rules into the types of `rule`.
+//! - `engine` applies one rule to events and to time. It does no I/O.
+//! - `task` runs an engine on some partitions, which `inputs` merges, and commits its results with
+//!   a `checkpoint`. `webhook` runs the rules that call a service.
+//! - `runner` shares the tasks with the other runners, by the `topics` that it has described.
+//! - `dry_run` plays rules without a cluster, and `flow` draws them.
+
+mod checkpoint;
+mod dry_run;
+mod engine;
+mod error;
+mod file;
+mod flow;
+mod inputs;
+mod rule;
+mod runner;
+mod task;
+mod topics;
+mod webhook;
+
+pub use dry_run::{DryRun, History};
+pub use engine::Counts;
+pub use error::{FileError, RunError};
+pub use flow::Flow;
+pub use rule::Rules;
+pub use runner::{RunOptions, run};

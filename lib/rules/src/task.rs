@@ -1,0 +1,305 @@
+//! Runs one rule on its share of the partitions, and commits outputs, state and offsets together.
+//!
+//! A task keeps nothing over a failure: it claims its checkpoint again, which settles a commit of
+//! unknown outcome, and reads its state back. So it may be aborted at any await.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_batch::{Header, names};
+use quipu_client::{
+    AtomicAppend, FetchOptions, GroupError, GroupOffset, Position, ProduceRecord, TopicPartition,
+};
+use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::checkpoint::{Checkpoint, Versioned, task_key};
+use crate::engine::Engine;
+use crate::engine::output::{Input, size_bytes};
+use crate::engine::store::{Entry, NEVER};
+use crate::error::RunError;
+use crate::inputs::Inputs;
+use crate::rule::Rule;
+use crate::runner::Context;
+use crate::topics::slot;
+
+/// The shortest time between two commits, unless a transaction is full.
+const COMMIT_EVERY: Duration = Duration::from_millis(100);
+/// How long a round waits for events. It waits for all partitions, so this bounds the latency.
+const IDLE_WAIT: Duration = Duration::from_millis(250);
+/// An event that is fetched this soon after the task was at the end counts as appended just now.
+const LIVE_MS_MAX: i64 = 1_000;
+const UPSTREAM_POLL: Duration = Duration::from_millis(50);
+const STATE_BYTES_FULL: usize = 4 << 20;
+/// An atomic append has at most 64 partitions. Two are the task's own, a step may add two, and
+/// records without a key one.
+const PARTITIONS_FULL: usize = 59;
+/// The header of a state's record with the time of its timer.
+const DUE: &str = "due";
+
+pub(crate) struct Task<'a> {
+    context: &'a Context,
+    /// The key of its checkpoint; with a slash, the prefix of its keys in the state's topic.
+    key: String,
+    slot: u32,
+    fence: Versioned,
+    engine: Engine,
+    /// What the rule's group has.
+    committed: Vec<GroupOffset>,
+    committed_at: Instant,
+    outputs: Outputs,
+    /// Its outputs can go to more partitions than a transaction may have.
+    is_wide: bool,
+}
+
+/// The outputs of the next transaction.
+#[derive(Default)]
+struct Outputs {
+    records: Vec<ProduceRecord>,
+    bytes: usize,
+    partitions: BTreeSet<(String, u32)>,
+}
+
+impl Task<'_> {
+    /// Runs the task until it fails.
+    pub(crate) async fn run(
+        context: &Context,
+        rule: &Arc<Rule>,
+        number: u32,
+    ) -> Result<Infallible, RunError> {
+        let (mut task, mut inputs) = Task::claim(context, rule, number).await?;
+        let upstream = if rule.is_merged() { context.rules.upstream(rule) } else { Vec::new() };
+        // When the last event was fetched, when it was appended if that is known, and when the task
+        // was last at the end of its partitions.
+        let (mut fetched_ms, mut appended_ms, mut ended_ms) = (context.now_ms(), None, i64::MIN);
+        loop {
+            let began_ms = context.now_ms();
+            for other in &upstream {
+                task.commit(&inputs).await?;
+                catch_up(context, other).await?;
+            }
+            let until_commit = COMMIT_EVERY.saturating_sub(task.committed_at.elapsed());
+            let wait = if task.has_changes(&inputs) { until_commit } else { IDLE_WAIT };
+            if inputs.fetch(wait, context.now_ms()).await? {
+                fetched_ms = context.now_ms();
+                appended_ms = (fetched_ms - LIVE_MS_MAX < ended_ms).then_some(fetched_ms);
+            }
+            task.engine.progress.counts.missed += std::mem::take(&mut inputs.missed_count);
+            task.apply_all(&mut inputs).await?;
+            if inputs.is_at_end() {
+                ended_ms = began_ms;
+            }
+            // While the topics are silent, the rule's time goes on with the clock.
+            if let Some(event_time_ms) = task.engine.progress.event_time_ms
+                && task.engine.store.next_timer().is_some()
+                && inputs.is_at_end()
+                && fetched_ms < began_ms
+            {
+                let since_ms = match appended_ms {
+                    Some(known_ms) => known_ms,
+                    None => *appended_ms.insert(inputs.last_append_ms(fetched_ms).await?),
+                };
+                while task.engine.fire_next(began_ms.min(event_time_ms + (began_ms - since_ms))) {
+                    task.collect(&inputs).await?;
+                }
+            }
+            if task.committed_at.elapsed() >= COMMIT_EVERY {
+                task.commit(&inputs).await?;
+            }
+        }
+    }
+
+    /// Fences the task's earlier runner, and THEN reads what that has committed.
+    async fn claim<'a>(
+        context: &'a Context,
+        rule: &Arc<Rule>,
+        number: u32,
+    ) -> Result<(Task<'a>, Inputs), RunError> {
+        let Context { client, rules, topics, .. } = context;
+        let (topic, key) = (rules.tasks_topic(), task_key(rule, number));
+        let id_seed = xxh3_64(format!("{}/{key}", topics.get(&topic).id).as_bytes());
+        let (mut fence, checkpoint) = Versioned::read(client, topic, key.clone()).await?;
+        let checkpoint: Checkpoint = checkpoint.unwrap_or_default();
+        fence.write(client, &checkpoint, AtomicAppend::new()).await?;
+
+        let mut partitions = topics.inputs(rule);
+        partitions.retain(|it| !rule.is_partitioned() || it.partition == number);
+        let committed = group_offsets(context, rule, &partitions).await?;
+        let mut starts = Vec::new();
+        for TopicPartition { topic, partition } in partitions {
+            let stored = checkpoint.offsets.get(&context.offset_key(&topic, partition)).copied();
+            let offset = match offset_in(&committed, &topic, partition).or(stored) {
+                Some(offset) => offset,
+                None => client.list_offsets(&topic, partition, context.start(rule)).await?.offset,
+            };
+            starts.push(GroupOffset::new(topic, partition, offset));
+        }
+        let engine = Engine::new(rule.clone(), checkpoint.progress, topics.limits(rule), id_seed);
+        let (slot, committed_at, outputs) =
+            (slot(rule, number), Instant::now(), Outputs::default());
+        let counts = rule.outputs().into_iter().map(|it| topics.get(it).partition_count as usize);
+        let is_wide = counts.sum::<usize>() > PARTITIONS_FULL;
+        let mut task =
+            Task { context, key, slot, fence, engine, committed, committed_at, outputs, is_wide };
+        if checkpoint.keys > 0 {
+            task.restore().await?;
+        }
+        Ok((task, Inputs::new(client.clone(), starts, rule.is_merged())))
+    }
+
+    async fn restore(&mut self) -> Result<(), RunError> {
+        let (client, topic) = (&self.context.client, self.context.rules.state_topic());
+        let ends = client.list_offsets(&topic, self.slot, Position::Latest).await?;
+        let (mut offset, prefix) = (ends.log_start_offset, format!("{}/", self.key));
+        let options = FetchOptions { min_bytes: 1, max_wait: IDLE_WAIT, ..FetchOptions::default() };
+        while offset < ends.high_watermark {
+            let fetched =
+                Box::pin(client.fetch(&topic, self.slot, offset, options.clone())).await?;
+            for record in &fetched.records {
+                let key = record.key.as_deref().and_then(|key| key.strip_prefix(prefix.as_bytes()));
+                let Some(key) = key else { continue };
+                let due_ms =
+                    record.header(DUE).and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+                let due_ms = due_ms.unwrap_or(NEVER);
+                let entry = record.value.as_deref().map(|it| Entry { due_ms, value: it.into() });
+                self.engine.store.restore(key, entry);
+            }
+            offset = fetched.next_offset;
+        }
+        Ok(())
+    }
+
+    async fn apply_all(&mut self, inputs: &mut Inputs) -> Result<(), RunError> {
+        let now_ms = self.context.now_ms();
+        while let Some((at, next)) = inputs.peek() {
+            if let Some(time_ms) = next.time_ms {
+                self.engine.advance(time_ms, now_ms);
+            }
+            if !self.engine.fire_next(i64::MIN) {
+                let event = next.reader.event(&next.record);
+                self.engine.apply(Input { topic: &next.record.topic, event: &event }, next.time_ms);
+                inputs.pop(at);
+            }
+            self.collect(inputs).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes the engine's outputs, and commits if the transaction is full.
+    async fn collect(&mut self, inputs: &Inputs) -> Result<(), RunError> {
+        let client = &self.context.client;
+        for record in self.engine.outputs.drain(..) {
+            if self.is_wide {
+                // A topic with unique ids places a record without a key by its id.
+                let id = record.headers.iter().find(|it| it.name == names::ID);
+                let by = record.key.as_ref().or(id.and_then(|id| id.value.as_ref()));
+                let partition = client.partition_of_key(&record.topic, by.map_or(&[], |it| it));
+                self.outputs.partitions.insert((record.topic.clone(), Box::pin(partition).await?));
+            }
+            self.outputs.bytes += size_bytes(&record);
+            self.outputs.records.push(record);
+        }
+        let is_full = self.outputs.bytes >= self.engine.limits.record_bytes_max / 2
+            || self.outputs.partitions.len() >= PARTITIONS_FULL
+            || self.engine.store.changed_bytes() >= STATE_BYTES_FULL;
+        if is_full { Box::pin(self.commit(inputs)).await } else { Ok(()) }
+    }
+
+    fn has_changes(&self, inputs: &Inputs) -> bool {
+        !self.outputs.records.is_empty()
+            || self.engine.store.changed_bytes() > 0
+            || !self.moved(inputs).is_empty()
+    }
+
+    /// The positions that the rule's group does not have yet.
+    fn moved(&self, inputs: &Inputs) -> Vec<GroupOffset> {
+        let mut moved = inputs.positions();
+        moved.retain(|it| offset_in(&self.committed, &it.topic, it.partition) != Some(it.offset));
+        moved
+    }
+
+    async fn commit(&mut self, inputs: &Inputs) -> Result<(), RunError> {
+        if !self.has_changes(inputs) {
+            return Ok(());
+        }
+        let Context { client, rules, .. } = self.context;
+        let (rule, positions, moved) =
+            (self.engine.rule.clone(), inputs.positions(), self.moved(inputs));
+        let outputs = std::mem::take(&mut self.outputs).records;
+        let mut append = outputs.into_iter().fold(AtomicAppend::new(), AtomicAppend::record);
+        #[cfg(quipu_zoo)]
+        if is_planted("rule-outputs-first") {
+            // An append of nothing is refused.
+            drop(client.append_atomic(std::mem::take(&mut append)).await);
+        }
+        let topic = rules.state_topic();
+        for (key, entry) in self.engine.store.take_changes() {
+            #[cfg(quipu_zoo)]
+            if entry.is_none() && is_planted("rule-state-stays") {
+                continue;
+            }
+            let due_ms = entry.map(|entry| entry.due_ms).filter(|due_ms| *due_ms != NEVER);
+            append = append.record(ProduceRecord {
+                topic: topic.clone(),
+                partition: Some(self.slot),
+                key: Some([self.key.as_bytes(), b"/", &key].concat().into()),
+                value: entry.map(|entry| Bytes::copy_from_slice(&entry.value)),
+                headers: Vec::from_iter(due_ms.map(|it| Header::new(DUE, it.to_string()))),
+                timestamp_ms: None,
+            });
+        }
+        if !moved.is_empty() {
+            append = append.commit(&rule.group, None, moved);
+        }
+        let keyed =
+            |it: &GroupOffset| (self.context.offset_key(&it.topic, it.partition), it.offset);
+        let checkpoint = Checkpoint {
+            progress: self.engine.progress.clone(),
+            keys: self.engine.store.len(),
+            offsets: positions.iter().map(keyed).collect(),
+        };
+        self.fence.write(client, &checkpoint, append).await?;
+        (self.committed, self.committed_at) = (positions, Instant::now());
+        if let Some(error) = self.engine.last_error.take() {
+            self.context.warn(&rule, &format!("an event went to {}: {error}", rule.error_topic));
+        }
+        Ok(())
+    }
+}
+
+/// Waits until another rule has committed all that its topics have now.
+async fn catch_up(context: &Context, rule: &Rule) -> Result<(), RunError> {
+    let partitions = context.topics.inputs(rule);
+    let ends = partitions.iter().map(|TopicPartition { topic, partition }| async move {
+        let ends = context.client.list_offsets(topic, *partition, Position::Latest).await?;
+        Ok::<_, RunError>((topic, *partition, ends.high_watermark))
+    });
+    let ends = futures::future::try_join_all(Vec::from_iter(ends)).await?;
+    loop {
+        let committed = group_offsets(context, rule, &partitions).await?;
+        if ends.iter().all(|(topic, at, end)| offset_in(&committed, topic, *at) >= Some(*end)) {
+            return Ok(());
+        }
+        sleep(UPSTREAM_POLL).await;
+    }
+}
+
+async fn group_offsets(
+    context: &Context,
+    rule: &Rule,
+    partitions: &[TopicPartition],
+) -> Result<Vec<GroupOffset>, GroupError> {
+    Box::pin(context.client.groups().fetch(&rule.group, partitions)).await
+}
+
+fn offset_in(offsets: &[GroupOffset], topic: &str, partition: u32) -> Option<u64> {
+    offsets.iter().find(|it| it.partition == partition && it.topic == topic).map(|it| it.offset)
+}
+
+#[cfg(quipu_zoo)]
+fn is_planted(bug: &str) -> bool {
+    std::env::var("QUIPU_ZOO").is_ok_and(|planted| planted == bug)
+}

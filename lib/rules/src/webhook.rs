@@ -1,0 +1,262 @@
+//! Sends events to a service over HTTP, at least once: CloudEvents in structured mode, signed as
+//! Standard Webhooks specifies. Order, retries and dead letters are those of any handler by key.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use parking_lot::Mutex;
+use quipu_client::{ConsumedRecord, GroupConfig, HandlerError, Position, ResetPolicy};
+use quipu_query::cloudevents::line_of_record;
+use reqwest::StatusCode;
+use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use ring::hmac;
+use tokio::time::{Instant, sleep_until};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::engine::decide;
+use crate::engine::output::{Draft, Input};
+use crate::error::RunError;
+use crate::rule::{Kind, Rule, Webhook};
+use crate::runner::Context;
+
+/// The circuit opens when this many different events have failed, and none has succeeded between.
+const FAILURES_TO_OPEN: usize = 5;
+/// While it is open, one call tests the service after each pause, which doubles.
+const PAUSE_FIRST: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
+/// Standard Webhooks asks for 24 bytes; shorter keys of other schemes work from this size on.
+const SECRET_BYTES_MIN: usize = 16;
+/// How much of an answer is read, and quoted in an error.
+const ANSWER_BYTES_MAX: usize = 200;
+
+pub(crate) struct Caller {
+    http: reqwest::Client,
+    key: hmac::Key,
+    gate: Mutex<Gate>,
+}
+
+/// The rate limit and the circuit breaker.
+struct Gate {
+    /// The earliest time of the next call, by the rate.
+    next_call: Instant,
+    /// The events that have failed since the last success.
+    failed: BTreeSet<u128>,
+    /// No call is made before this time.
+    closed_until: Instant,
+    pause: Duration,
+}
+
+/// Why a call has failed.
+struct Failure {
+    message: String,
+    /// `None` without an answer.
+    status: Option<StatusCode>,
+    retry_after: Option<Duration>,
+}
+
+impl Caller {
+    pub(crate) fn new(webhook: &Webhook) -> Result<Caller, String> {
+        let variable = &webhook.secret_variable;
+        let secret = std::env::var(variable)
+            .map_err(|_| format!("the environment has no {variable}, its secret"))?;
+        let key = match secret.trim().strip_prefix("whsec_") {
+            Some(encoded) => {
+                BASE64.decode(encoded).map_err(|_| format!("{variable} is not base64"))?
+            }
+            None => secret.trim().into(),
+        };
+        if key.len() < SECRET_BYTES_MIN {
+            return Err(format!("{variable} has less than {SECRET_BYTES_MIN} bytes"));
+        }
+        // This fails only if the process has chosen already.
+        #[allow(deprecated, reason = "all cryptography is ring's")]
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let http = reqwest::Client::builder()
+            .timeout(webhook.timeout)
+            .redirect(reqwest::redirect::Policy::none())
+            .user_agent(concat!("quipu/", env!("CARGO_PKG_VERSION")));
+        // A machine without certificates can still call plain HTTP.
+        let http = if webhook.url.scheme() == "http" { http.tls_certs_only([]) } else { http };
+        let (http, key) = (http.build().map_err(text)?, hmac::Key::new(hmac::HMAC_SHA256, &key));
+        Ok(Caller { http, key, gate: Mutex::new(Gate::new(Instant::now())) })
+    }
+
+    pub(crate) async fn run(
+        &self,
+        context: &Context,
+        rule: &Rule,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), RunError> {
+        let Kind::Webhook(webhook) = &rule.kind else { return Ok(()) };
+        let start = match context.start(rule) {
+            Position::EntryTime(ms) => ResetPolicy::EntryTime(ms),
+            _ => ResetPolicy::Earliest,
+        };
+        let config = GroupConfig { start, ..context.group_config(&rule.group, rule.from.clone()) };
+        let mut consumer = context.client.group_consumer(config)?;
+        let handle = |record| self.deliver(context, rule, webhook, record);
+        let ended = Box::pin(consumer.process_by_key(webhook.handler.clone(), stop, handle)).await;
+        consumer.leave().await;
+        Ok(ended?)
+    }
+
+    async fn deliver(
+        &self,
+        context: &Context,
+        rule: &Rule,
+        webhook: &Webhook,
+        record: ConsumedRecord,
+    ) -> Result<(), HandlerError> {
+        let ConsumedRecord { topic, partition, offset, .. } = &record;
+        let reader = match Box::pin(context.client.event_reader(topic, [&record])).await {
+            Err(error) if error.retriable() => return Err(HandlerError::postponed(PAUSE_FIRST)),
+            reader => reader?,
+        };
+        // Every attempt has the same id, by which the service recognizes a repeat.
+        let id = format!("{}/{}:{offset}", rule.group, context.offset_key(topic, *partition));
+        let id = xxh3_128(id.as_bytes());
+        let body = body(rule, Input { topic, event: &reader.event(&record) }, id);
+        let Some(body) = body.map_err(HandlerError::permanent)? else { return Ok(()) };
+
+        let admitted = self.gate.lock().admit(Instant::now(), webhook);
+        let (at, is_test) = admitted.map_err(HandlerError::postponed)?;
+        if at > Instant::now() {
+            sleep_until(at).await;
+        }
+        let called = self.call(webhook, id, body, context.now_ms() / 1_000).await;
+        let is_open = self.gate.lock().note(Instant::now(), id, is_test, called.as_ref().err());
+        let Err(failure) = called else { return Ok(()) };
+        let state = if is_open { "; only one call at a time tests it now" } else { "" };
+        context.warn(rule, &format!("{}: {}{state}", rule.output.to, failure.message));
+        Err(match failure {
+            // A service that is down for all events uses up no event's attempts.
+            Failure { .. } if is_open && failure.is_outage() => {
+                HandlerError::postponed(PAUSE_FIRST)
+            }
+            Failure { .. } if failure.is_refusal() => HandlerError::permanent(failure.message),
+            Failure { message, .. } => message.into(),
+        })
+    }
+
+    async fn call(
+        &self,
+        webhook: &Webhook,
+        id: u128,
+        body: String,
+        now_s: i64,
+    ) -> Result<(), Failure> {
+        let id = format!("msg_{id:032x}");
+        let request = self.http.post(webhook.url.clone());
+        let request = request
+            .header(CONTENT_TYPE, "application/cloudevents+json; charset=utf-8")
+            .header("webhook-signature", signature(&self.key, &id, now_s, &body))
+            .header("webhook-id", id)
+            .header("webhook-timestamp", now_s);
+        let unanswered = |error| Failure { message: text(error), status: None, retry_after: None };
+        let mut response = request.body(body).send().await.map_err(unanswered)?;
+        let (status, mut answer) = (response.status(), Vec::new());
+        let retry_after = response.headers().get(RETRY_AFTER);
+        let retry_after = retry_after.and_then(|seconds| seconds.to_str().ok()?.parse().ok());
+        // Only an answer that was read to its end leaves the connection for the next call.
+        while answer.len() < ANSWER_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            answer.extend(chunk.iter().take(ANSWER_BYTES_MAX - answer.len()));
+        }
+        if status.is_success() {
+            return Ok(());
+        }
+        let message = format!("status {status} {}", String::from_utf8_lossy(&answer));
+        let (message, retry_after) =
+            (message.trim().to_owned(), retry_after.map(Duration::from_secs));
+        Err(Failure { message, status: Some(status), retry_after })
+    }
+}
+
+impl Gate {
+    fn new(now: Instant) -> Gate {
+        Gate { next_call: now, failed: BTreeSet::new(), closed_until: now, pause: PAUSE_FIRST }
+    }
+
+    /// Returns when to call and whether that tests an open circuit, or how long to wait.
+    fn admit(&mut self, now: Instant, webhook: &Webhook) -> Result<(Instant, bool), Duration> {
+        if now < self.closed_until {
+            // The test may succeed long before this time.
+            return Err((self.closed_until - now).min(PAUSE_FIRST));
+        }
+        let is_test = self.failed.len() >= FAILURES_TO_OPEN;
+        if is_test {
+            self.closed_until = now + webhook.timeout + PAUSE_FIRST;
+        }
+        let at = self.next_call.max(now);
+        if let Some(rate) = webhook.calls_per_second {
+            self.next_call = at + Duration::from_secs(1) / rate;
+        }
+        Ok((at, is_test))
+    }
+
+    /// Takes a call's result. Returns whether the circuit is open.
+    fn note(&mut self, now: Instant, id: u128, is_test: bool, failure: Option<&Failure>) -> bool {
+        let was_open = self.failed.len() >= FAILURES_TO_OPEN;
+        let Some(failure) = failure.filter(|failure| !failure.is_refusal()) else {
+            if was_open {
+                self.closed_until = now;
+            }
+            (self.failed, self.pause) = (BTreeSet::new(), PAUSE_FIRST);
+            return false;
+        };
+        self.failed.extend((!was_open).then_some(id));
+        let is_open = self.failed.len() >= FAILURES_TO_OPEN;
+        if is_open && (is_test || !was_open) {
+            self.closed_until = now + self.pause;
+            self.pause = PAUSE_MAX.min(2 * self.pause);
+        }
+        if let Some(pause) = failure.retry_after {
+            self.closed_until = self.closed_until.max(now + pause.min(RETRY_AFTER_MAX));
+        }
+        is_open
+    }
+}
+
+impl Failure {
+    /// The service is down or overloaded, whatever the event.
+    fn is_outage(&self) -> bool {
+        self.status.is_none_or(|status| [429, 502, 503, 504].contains(&status.as_u16()))
+    }
+
+    /// The service works, and will never take this event.
+    fn is_refusal(&self) -> bool {
+        self.status.is_some_and(|status| [400, 413, 415, 422].contains(&status.as_u16()))
+    }
+}
+
+/// Returns the event to send; `None` if the rule does not select it.
+fn body(rule: &Rule, input: Input<'_, '_>, id: u128) -> Result<Option<String>, String> {
+    if rule.filter.as_ref().map_or(Ok(Some(true)), |it| decide("where", it, input.event))?
+        != Some(true)
+    {
+        return Ok(None);
+    }
+    let output =
+        Draft::reshaped(rule, input)?.finish(rule, rule.output.event_type.as_ref(), id, "");
+    let mut headers = output.headers;
+    headers.retain(|header| quipu_query::cloudevents::is_reserved_header(&header.name));
+    line_of_record(&headers, output.value.as_deref()).map(Some).map_err(|error| error.to_string())
+}
+
+fn signature(key: &hmac::Key, id: &str, now_s: i64, body: &str) -> String {
+    format!("v1,{}", BASE64.encode(hmac::sign(key, format!("{id}.{now_s}.{body}").as_bytes())))
+}
+
+/// The innermost cause, which says the most and has no URL with a secret.
+fn text(error: reqwest::Error) -> String {
+    if error.is_timeout() {
+        return "no answer in time".to_owned();
+    }
+    let error = error.without_url();
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
+    causes.last().map(ToString::to_string).unwrap_or_default()
+}
