@@ -25,6 +25,11 @@ pub(crate) struct Interrupts(watch::Receiver<bool>);
 impl Interrupts {
     /// Installs the signal handlers for the whole process.
     pub(crate) fn listen() -> anyhow::Result<Interrupts> {
+        Interrupts::with_grace_period(GRACE_PERIOD)
+    }
+
+    /// Like [`Interrupts::listen`], for a command that waits for the user's own work.
+    pub(crate) fn with_grace_period(grace_period: Duration) -> anyhow::Result<Interrupts> {
         let listen = |kind| signal(kind).context("can't listen for signals");
         let mut signals = [
             listen(SignalKind::interrupt())?,
@@ -37,7 +42,7 @@ impl Interrupts {
             received.send_replace(true);
             tokio::select! {
                 () = next(&mut signals) => {}
-                () = sleep(GRACE_PERIOD) => {}
+                () = sleep(grace_period) => {}
             }
             std::process::exit(INTERRUPTED.into());
         });

@@ -54,6 +54,8 @@ pub(crate) struct ConsumeArgs {
     #[arg(short, long, value_name = "FORMAT", long_help = format!(
         "Format of a printed record: {} [default: {}]", template::GRAMMAR, super::DEFAULT_FORMAT))]
     pub(crate) format: Option<Template>,
+    #[command(flatten)]
+    pub(crate) exec: super::ExecArgs,
 }
 
 fn parse_from(text: &str) -> Result<ResetPolicy, String> {

@@ -17,6 +17,7 @@ mod node;
 mod partition;
 mod read;
 mod rebalance;
+mod rules;
 mod topic;
 mod transaction;
 mod upgrade;
@@ -34,9 +35,9 @@ pub(crate) use append::{AppendArgs, CompressionArg, InputArg};
 pub(crate) use backup::{BackupCommand, RestoreArgs};
 pub(crate) use bench::{
     AggregatesBenchArgs, AppendBenchArgs, BatchArgs, BenchCommand, ConditionalBenchArgs,
-    DiskBenchArgs, EventsBenchArgs, FailoverBenchArgs, FaultArg, GroupsBenchArgs, IdleBenchArgs,
-    KeysBenchArgs, LatencyBenchArgs, OperateBenchArgs, PayloadArg, ReadBenchArgs, ReadMode,
-    TargetArgs, TimeArgs, TopicArgs, ValueArgs,
+    DiskBenchArgs, EventsBenchArgs, FailoverBenchArgs, FaultArg, GroupsBenchArgs,
+    HandlersBenchArgs, IdleBenchArgs, KeysBenchArgs, LatencyBenchArgs, OperateBenchArgs,
+    PayloadArg, ReadBenchArgs, ReadMode, TargetArgs, TimeArgs, TopicArgs, ValueArgs,
 };
 pub(crate) use cluster::{ClusterCommand, DownArgs, UpArgs};
 pub(crate) use consume::ConsumeArgs;
@@ -48,6 +49,7 @@ pub(crate) use node::{NodeCommand, WaitArgs};
 pub(crate) use partition::{Before, MoveArgs, PartitionCommand};
 pub(crate) use read::{DEFAULT_FORMAT, KEY_FORMAT, KeysArgs, LevelArg, OnGap, ReadArgs};
 pub(crate) use rebalance::{ApplyArgs, RebalanceCommand};
+pub(crate) use rules::{AfterFailureArg, DeadLettersCommand, ExecArgs, LettersArgs, RulesArgs};
 pub(crate) use topic::{CreateArgs, TopicCommand};
 pub(crate) use transaction::{AtomicArgs, TransactionCommand};
 pub(crate) use upgrade::{PaceArgs, RollbackArgs, RunArgs, UpgradeCommand};
@@ -140,6 +142,10 @@ pub(crate) enum Command {
     Read(ReadArgs),
     Keys(KeysArgs),
     Consume(ConsumeArgs),
+    /// List, retry or drop the events that a group's handlers gave up on
+    #[command(subcommand)]
+    DeadLetters(DeadLettersCommand),
+    Run(RulesArgs),
     Get(GetArgs),
     Trace(TraceArgs),
     State(StateArgs),

@@ -107,6 +107,7 @@ figures! {
     MANY_KEYS_P99 "many_keys_p99" "p99, as a multiple of that with 10,000 keys"
     START_AFTER_KILL_S "start_after_kill_s" "from kill -9 to a linearizable read on that node, s"
     NEW_REPLICA_S "new_replica_s" "moving a replica to a new node under appends, s"
+    POISONED_RATIO "poisoned_ratio" "rate with a poisoned key, as a multiple of that without"
     OVERWRITE_P50_MS "overwrite_p50_ms" "sync after overwriting, p50, ms"
     OVERWRITE_P99_MS "overwrite_p99_ms" "sync after overwriting, p99, ms"
     WRITE_BYTES_PER_S "write_bytes_per_s" "sequential writing, bytes/s"

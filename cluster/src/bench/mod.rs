@@ -19,6 +19,7 @@ mod events;
 mod failover;
 pub(crate) mod figure;
 mod groups;
+mod handlers;
 mod idle;
 mod keys;
 mod load;
@@ -65,6 +66,7 @@ async fn run_one(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<(
         BenchCommand::Keys(args) => keys::run(global, &args).await,
         BenchCommand::Aggregates(args) => aggregates::run(global, &args).await,
         BenchCommand::Conditional(args) => conditional::run(global, &args).await,
+        BenchCommand::Handlers(args) => handlers::run(global, &args).await,
         BenchCommand::Mixed(args) => mixed::run(global, &args).await,
         BenchCommand::Idle(args) => idle::run(global, &args).await,
         BenchCommand::Disk(args) => disk::run(global, &args).await,

@@ -14,10 +14,10 @@ use quipu_client::{
 use tokio::time::{Instant, timeout};
 
 use crate::args::{ConsumeArgs, DEFAULT_FORMAT, GlobalArgs};
-use crate::commands::connect;
 use crate::commands::group::partitions_text;
 use crate::commands::printer::{self, Printer};
 use crate::commands::read::MALFORMED_ADVICE;
+use crate::commands::{connect, exec};
 use crate::failure::CommandError;
 use crate::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
 use crate::left_out::LeftOutReport;
@@ -25,9 +25,11 @@ use crate::output::reader::PipeReader;
 use crate::output::{PipeClosedError, note};
 
 pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Result<()> {
-    let format = printer::format(global.output, args.format.as_ref(), DEFAULT_FORMAT)?;
-    let mut printer = Printer::new(format, args.count);
-    let mut interrupts = Interrupts::listen()?;
+    let (default_format, mut interrupts) = match args.exec.command {
+        Some(_) => (exec::FORMAT, Interrupts::with_grace_period(exec::GRACE_PERIOD)?),
+        None => (DEFAULT_FORMAT, Interrupts::listen()?),
+    };
+    let format = printer::format(global.output, args.format.as_ref(), default_format)?;
     let client = connect(global).await?;
     let _left_out = LeftOutReport::of(&client);
     let config = GroupConfig {
@@ -47,6 +49,10 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
     if args.skip_malformed {
         consumer.skip_malformed();
     }
+    if args.exec.command.is_some() {
+        return Box::pin(exec::run(consumer, &args, &format, interrupts)).await;
+    }
+    let mut printer = Printer::new(format, args.count);
     let reader = PipeReader::of_stdout();
     let ended = tokio::select! {
         biased;

@@ -10,7 +10,9 @@ mod completions;
 mod confirm;
 mod consume;
 mod context;
+mod dead_letters;
 mod erase;
+mod exec;
 mod group;
 mod keys;
 mod latency;
@@ -22,6 +24,7 @@ mod printer;
 mod proof;
 mod read;
 mod rebalance;
+mod rules;
 mod sql;
 mod state;
 mod topic;
@@ -46,8 +49,10 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
     if !matches!(command, Command::Context(_)) {
         context::apply(&mut global).await?;
     }
-    let prints_records =
-        matches!(command, Command::Read(_) | Command::Consume(_) | Command::Get(_));
+    let prints_records = matches!(
+        command,
+        Command::Read(_) | Command::Consume(_) | Command::Get(_) | Command::Run(_)
+    );
     if global.output == OutputForm::Cloudevents && !prints_records {
         return usage("-o cloudevents is only for `quipu read`, `consume` and `get`");
     }
@@ -65,6 +70,8 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Diff(args) => Box::pin(state::diff(&global, args)).await,
         Command::Sql { sql } => Box::pin(sql::run(&global, &sql)).await,
         Command::Consume(args) => Box::pin(consume::run(&global, args)).await,
+        Command::DeadLetters(command) => Box::pin(dead_letters::run(&global, command)).await,
+        Command::Run(args) => Box::pin(rules::run(&global, args)).await,
         Command::Group(command) => Box::pin(group::run(&global, command)).await,
         Command::Transaction(command) => Box::pin(transaction::run(&global, command)).await,
         Command::Partition(command) => Box::pin(partition::run(&global, command)).await,

@@ -2,11 +2,13 @@
 //!
 //! - `source`: encodings; `lines`, `json_values`, `csv`: record boundaries;
 //! - `record`: extracts key, headers, time and value; `printed`: parses `read -o json` output;
-//! - `placement`: restores the partition of such an exported record.
+//! - `placement`: restores the partition of such an exported record;
+//! - `events`: the files of `quipu run --dry-run`.
 //!
 //! Only one record is in memory at a time. Every error names its line.
 
 mod csv;
+pub(crate) mod events;
 pub(crate) mod json_values;
 mod lines;
 mod placement;

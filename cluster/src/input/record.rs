@@ -36,13 +36,7 @@ pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parse
         record.key = Some(Bytes::from(scalar_at(path, text, "key")?));
     }
     if let Some(path) = &args.time_path {
-        let time = scalar_at(path, text, "time")?;
-        record.timestamp_ms = Some(time_ms(&time).with_context(|| {
-            format!(
-                "`{time}` is no time; expected 2013-01-05T10:00:00Z, or seconds, milliseconds or \
-                 microseconds since 1970, with at least 9 digits"
-            )
-        })?);
+        record.timestamp_ms = Some(time_at(path, text)?);
     }
     for name in &args.dropped_headers {
         record.headers.retain(|header| !header.name.eq_ignore_ascii_case(name.as_bytes()));
@@ -52,6 +46,16 @@ pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parse
     let path = path.filter(|path| path.find(text).is_some() || check_json(text).is_err());
     let topic = path.map(|path| scalar_at(path, text, "topic")).transpose()?;
     Ok(Parsed { record, partition, topic })
+}
+
+pub(super) fn time_at(path: &Path, json: &[u8]) -> anyhow::Result<i64> {
+    let time = scalar_at(path, json, "time")?;
+    time_ms(&time).with_context(|| {
+        format!(
+            "`{time}` is no time; expected 2013-01-05T10:00:00Z, or seconds, milliseconds or \
+             microseconds since 1970, with at least 9 digits"
+        )
+    })
 }
 
 fn plain(text: &Bytes, args: &AppendArgs) -> anyhow::Result<AppendRecord> {

@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::integrity::{search, until};
-use crate::local::{LocalCluster, free_port};
+use crate::local::{LocalCluster, free_port, words};
 
 const TIERED: [&str; 2] = ["remote.storage.enable=true", "local.retention.ms=0"];
 const FLIGHT: &str = "13b17c6a-4a4b-5c72-af24-415fea12ec96";
@@ -29,10 +29,6 @@ fn tier(local: &LocalCluster, topic: &str) {
         let found = status["topics"].as_array().unwrap().iter().find(|it| it["topic"] == topic);
         found.is_some_and(|it| it["remote_bytes"] != 0 && it["local_bytes"] == 0)
     });
-}
-
-fn words(command: &str) -> Vec<&str> {
-    command.split(' ').collect()
 }
 
 #[test]

@@ -73,6 +73,13 @@ fn the_benches_of_conditional_appends_know_the_versions_of_their_keys() {
 }
 
 #[test]
+fn the_bench_of_handlers_ends_although_a_key_is_poisoned() {
+    let folder = tempfile::tempdir().unwrap();
+    let report = bench(folder.path(), "handlers --events-per-key 2").output().unwrap();
+    assert!(median(&object(&report), "poisoned_ratio") > 0.0);
+}
+
+#[test]
 fn keys_keep_their_versions_through_a_kill_and_on_a_new_replica() {
     let folder = tempfile::tempdir().unwrap();
     let keys = object(&bench(folder.path(), "keys --keys 10000 --seconds 1").output().unwrap());

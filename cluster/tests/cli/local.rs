@@ -10,6 +10,9 @@ pub(crate) struct LocalCluster {
     port: u16,
 }
 
+/// A process that is killed on drop.
+pub(crate) struct Running(Child);
+
 impl LocalCluster {
     pub(crate) fn start(folder: &Path) -> LocalCluster {
         Self::with_nodes(folder, 1)
@@ -31,10 +34,20 @@ impl LocalCluster {
 
     /// Starts a command with piped stdin, stdout and stderr.
     pub(crate) fn spawn(&self, arguments: &[&str]) -> Child {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
-        command.args(arguments).arg("--dir").arg(&self.dir).env_remove("QUIPU_NODES");
+        let mut command = self.command(arguments);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().unwrap()
+    }
+
+    /// Starts a command that runs until it is killed, and prints to the test's output.
+    pub(crate) fn background(&self, arguments: &[&str], variables: &[(&str, &str)]) -> Running {
+        Running(self.command(arguments).envs(variables.iter().copied()).spawn().unwrap())
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
+        command.args(arguments).arg("--dir").arg(&self.dir).env_remove("QUIPU_NODES");
+        command
     }
 
     pub(crate) fn run(&self, arguments: &[&str], input: impl AsRef<[u8]>) -> Output {
@@ -61,6 +74,16 @@ impl LocalCluster {
 /// A port that no other test is given.
 pub(crate) fn free_port() -> u16 {
     local_nodes::ports::free(1).unwrap()[0]
+}
+
+pub(crate) fn words(command: &str) -> Vec<&str> {
+    command.split(' ').collect()
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        drop((self.0.kill(), self.0.wait()));
+    }
 }
 
 impl Drop for LocalCluster {

@@ -42,6 +42,18 @@ pub(crate) enum BenchCommand {
     Aggregates(AggregatesBenchArgs),
     /// Append to one key with its expected version, one event at a time
     Conditional(ConditionalBenchArgs),
+    /// Handle 1,000 keys of one partition, 200 at once for 10 ms each; then with a poisoned key
+    Handlers(HandlersBenchArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct HandlersBenchArgs {
+    /// Events of each key
+    #[arg(long, value_name = "N", default_value_t = 200,
+        value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    pub(crate) events_per_key: u32,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]

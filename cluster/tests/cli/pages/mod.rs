@@ -6,6 +6,7 @@
 //!
 //! - `0.1`, `secure` or `backup`: the block runs against a cluster of its own: of that release,
 //!   with TLS, or one that the page destroys;
+//! - `shop`: the same, beside a copy of `examples/shop`;
 //! - `build` (the source tree and minutes of time), `hosts` (several machines) or `containers`: the
 //!   block does not run, but our programs must accept its arguments.
 //!
@@ -36,6 +37,9 @@ const SECURE: &str = "secure";
 
 /// Marks blocks that delete their cluster's data.
 const BACKUP: &str = "backup";
+
+/// Marks blocks that need the files of the shop.
+const SHOP: &str = "shop";
 
 /// Third-party commands, which are not checked in blocks that don't run.
 const OTHERS: [&str; 5] = ["apt-get", "export", "podman", "kubectl", "bash"];
@@ -107,6 +111,19 @@ fn restores_and_a_recovery_are_as_their_page_shows_them() {
     run_marked(&Sandbox::new(None), BACKUP);
 }
 
+#[test]
+fn the_shop_is_as_its_page_shows_it() {
+    let (sandbox, shop) = (Sandbox::new(None), blocks::root().join("examples/shop"));
+    sandbox.succeed(&format!("mkdir examples; cp -r '{}' examples", shop.display()));
+    // The page starts its cluster in that folder, and the sandbox stops the one in its own.
+    sandbox.succeed("mkdir .quipu; ln -s ../../.quipu examples/shop/.quipu");
+    run_marked(&sandbox, SHOP);
+    let page = blocks::text("docs/rules.md");
+    for rule in fs::read_to_string(shop.join("rules.toml")).unwrap().split("\n\n").skip(1) {
+        assert!(page.contains(rule), "the page lacks {rule}");
+    }
+}
+
 fn run_marked(sandbox: &Sandbox, mark: &str) {
     let blocks = all_blocks();
     let run: Vec<&Block> =
@@ -120,8 +137,9 @@ fn run_marked(sandbox: &Sandbox, mark: &str) {
 #[test]
 fn commands_that_cannot_run_here_have_valid_arguments() {
     let blocks = all_blocks();
-    let runs =
-        |block: &Block| ["", OLD, SECURE, BACKUP, "http", "sql"].contains(&block.needs.as_str());
+    let runs = |block: &Block| {
+        ["", OLD, SECURE, BACKUP, SHOP, "http", "sql"].contains(&block.needs.as_str())
+    };
     let marked = blocks.iter().filter(|block| block.is_shell() && !runs(block));
     let mut rejected = Vec::new();
     for block in marked {
@@ -198,6 +216,10 @@ fn data_on_pages_is_what_it_says() {
             "json" => {
                 let parse = serde_json::from_str::<serde_json::Value>;
                 block.text.lines().find_map(|line| parse(line).err()).map(|error| error.to_string())
+            }
+            "toml" if block.needs == "rules" => {
+                let file = format!("name = 'page'\n{}", block.text);
+                quipu_rules::Rules::parse(&file).err().map(|error| error.to_string())
             }
             "toml" => settings_error(&block.text),
             "rust" if !rust::is_tested(&block) => Some("no test runs this".to_owned()),

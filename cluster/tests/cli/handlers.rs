@@ -1,0 +1,236 @@
+//! Retries and dead letters on real nodes: `quipu consume --exec`, and webhooks against a service
+//! that fails and hangs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use parking_lot::Mutex;
+use ring::hmac;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Runtime;
+use tokio::time::Instant;
+
+use crate::integrity::until;
+use crate::local::{LocalCluster, free_port, words};
+
+const SECRET: &[u8] = b"a secret of twenty-four.";
+
+/// Each letter's key, status, attempts and error.
+fn letters(local: &LocalCluster, group: &str) -> Vec<String> {
+    let listed = local.run(&["dead-letters", "ls", group, "-o", "json"], "").stdout;
+    let brief = |it: Value| {
+        let text = |value: &Value| value.as_str().unwrap().to_owned();
+        let [key, status, error] = [&it["record"]["key"], &it["status"], &it["error"]].map(text);
+        format!("{key} {status} {} {error}", it["attempts"]).trim().to_owned()
+    };
+    serde_json::Deserializer::from_slice(&listed)
+        .into_iter()
+        .map(Result::unwrap)
+        .map(brief)
+        .collect()
+}
+
+#[test]
+fn a_command_that_fails_or_hangs_holds_up_only_its_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&words("topic create jobs"), "");
+    let jobs = "a:fail\nb:hang\nc:bad\na:1\nb:2\nc:3\n$(false);:4\n";
+    local.succeed(&words("append jobs -K :"), jobs);
+    let consume = words(
+        "consume jobs -g g --idle-exit 4s --attempts 2 --backoff 1ms --exec-timeout 2s --exec",
+    );
+    let exec = |command| local.succeed(&[&consume[..], &[command]].concat(), "");
+    assert!(local.fail(&[&consume[..], &["./missing"]].concat(), "").contains("can't run"));
+    assert!(letters(&local, "g").is_empty());
+
+    let handler = "read job; case $job in fail) echo why >&2; exit 1;; hang) sleep 100;; \
+                   bad) exit 65;; esac; echo \"$QUIPU_EVENT_KEY $job\"";
+    assert_eq!(exec(handler), "$(false); 4\n");
+    let failed = [
+        "a failed 2 why (exit status: 1)",
+        "b failed 2 killed after 2s",
+        "c failed 1 exit status: 65",
+    ];
+    assert_eq!(
+        letters(&local, "g"),
+        [failed, ["a waiting 0", "b waiting 0", "c waiting 0"]].concat()
+    );
+
+    local.succeed(&words("dead-letters retry g --key a"), "");
+    local.succeed(&words("dead-letters drop g jobs/0:1"), "");
+    local.succeed(&words("dead-letters drop g --key c"), "");
+    assert!(local.fail(&words("dead-letters drop g jobs/0:1"), "").contains("no dead letter"));
+    assert_eq!(exec(handler), "b 2\n");
+    assert_eq!(letters(&local, "g"), ["a failed 4 why (exit status: 1)", "a waiting 0"]);
+
+    // Events that come again are neither handled nor stored twice while they are dead letters.
+    local.succeed(&words("group seek g --topic jobs --to earliest"), "");
+    assert_eq!(exec("[ $QUIPU_EVENT_KEY != a ] || cat"), "");
+    local.succeed(&words("dead-letters retry g --all"), "");
+    assert_eq!((exec("cat"), letters(&local, "g").len()), ("fail\n1\n".to_owned(), 0));
+}
+
+#[test]
+fn the_offset_of_a_killed_handler_has_not_passed_its_unfinished_event() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&words("topic create jobs"), "");
+    local.succeed(&words("append jobs -K :"), "a:0\nb:1\nc:2\n");
+    let retries = words("consume jobs -g g --session 2s --attempts 999 --exec");
+    let member = local.background(&[&retries[..], &["grep -qv 1"]].concat(), &[]);
+    let offset = || {
+        let group = local.run(&words("group describe g -o json"), "").stdout;
+        serde_json::from_slice::<Value>(&group).ok()?["offsets"][0]["offset"].as_u64()
+    };
+    until(|| offset() > Some(0));
+    drop(member);
+    assert_eq!(offset(), Some(1));
+}
+
+#[test]
+fn a_partition_moves_to_a_new_member_with_its_dead_letters_and_no_key_is_handled_twice_at_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&words("topic create jobs -p 2"), "");
+    let append = |first: u32| {
+        let lines =
+            (first..first + 20).flat_map(|job| (0..8).map(move |key| format!("{key}:{job}\n")));
+        local.succeed(&words("append jobs -K :"), String::from_iter(lines));
+    };
+    // The keys below 4 are poisoned. A key's folder exists while one of its jobs is handled.
+    let member = |name: &str| {
+        let command = format!(
+            "cd '{}'; key=$QUIPU_EVENT_KEY; [ $key -ge 4 ] || exit 65; mkdir $key || exit 65; \
+             sleep 0.1; cat >> $key.jobs; touch {name}; rmdir $key",
+            folder.path().display()
+        );
+        local.background(&["consume", "jobs", "-g", "g", "-q", "--exec", &command], &[])
+    };
+    append(0);
+    let _first = member("first");
+    until(|| folder.path().join("first").exists());
+    let _second = member("second");
+    append(20);
+    let jobs =
+        |key| fs::read_to_string(folder.path().join(format!("{key}.jobs"))).unwrap_or_default();
+    until(|| (4..8).all(|key| jobs(key).ends_with("39\n")) && letters(&local, "g").len() >= 160);
+    assert!(folder.path().join("second").exists());
+    let letters = letters(&local, "g");
+    assert_eq!(
+        (letters.len(), letters.iter().filter(|it| it.contains("failed")).count()),
+        (160, 4)
+    );
+    for key in 4..8 {
+        let jobs = Vec::from_iter(jobs(key).lines().map(|job| job.parse::<u32>().unwrap()));
+        assert!(jobs[0] == 0 && jobs.is_sorted_by(|one, next| *next <= one + 1), "{jobs:?}");
+    }
+}
+
+/// A service whose answer is in each event's data, until it is `down` or `mended`.
+#[derive(Default)]
+struct Service {
+    is_down: AtomicBool,
+    is_mended: AtomicBool,
+    /// Each call's time, `webhook-id` and event.
+    calls: Mutex<Vec<(Instant, String, Value)>>,
+    accepted: Mutex<Vec<String>>,
+}
+
+impl Service {
+    async fn answer(&self, stream: TcpStream) -> Option<()> {
+        let (mut stream, mut headers) = (BufReader::new(stream), BTreeMap::new());
+        let mut line = String::new();
+        while stream.read_line(&mut line).await.ok()? > 2 {
+            let (name, value) = line.split_once(' ')?;
+            headers.insert(name.trim_end_matches(':').to_owned(), value.trim().to_owned());
+            line.clear();
+        }
+        let mut body = vec![0; headers.get("content-length")?.parse().ok()?];
+        stream.read_exact(&mut body).await.ok()?;
+        let id = &headers["webhook-id"];
+        let signed = [format!("{id}.{}.", headers["webhook-timestamp"]).as_bytes(), &body].concat();
+        let signature = BASE64.decode(headers["webhook-signature"].strip_prefix("v1,")?).ok()?;
+        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, SECRET), &signed, &signature).ok()?;
+
+        let event: Value = serde_json::from_slice(&body).ok()?;
+        self.calls.lock().push((Instant::now(), id.clone(), event.clone()));
+        let status = match event["data"][0].as_u64() {
+            _ if self.is_down.load(Ordering::Relaxed) => 503,
+            _ if self.is_mended.load(Ordering::Relaxed) => 200,
+            Some(0) => std::future::pending().await,
+            status => status?,
+        };
+        self.accepted.lock().extend((status == 200).then(|| event["data"][1].to_string()));
+        let answer =
+            format!("HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: 2\r\n\r\nno");
+        stream.write_all(answer.as_bytes()).await.ok()
+    }
+}
+
+#[test]
+fn a_webhook_is_signed_limited_and_retried_and_an_outage_makes_no_dead_letters() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
+    let (service, port) = (Arc::new(Service::default()), free_port());
+    let listener = runtime.block_on(TcpListener::bind(("127.0.0.1", port))).unwrap();
+    let serving = service.clone();
+    runtime.spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let service = serving.clone();
+            tokio::spawn(async move { service.answer(stream).await });
+        }
+    });
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    let rule = format!(
+        "name = 'w'\n[rules.call]\nfrom = 'jobs'\nwebhook = 'http://127.0.0.1:{port}/hook'\n\
+         secret_env = 'SECRET'\nrate = 20\ntimeout = '2s'\nattempts = 6\nbackoff = '10ms'\n"
+    );
+    fs::write(&file, rule).unwrap();
+    local.succeed(&words("topic create jobs"), "");
+    let run = ["run", file.to_str().unwrap()];
+    assert!(local.fail(&run, "").contains("the environment has no SECRET"));
+    let append = |lines: &str| local.succeed(&words("append jobs -K :"), lines);
+    let many = |first: usize| {
+        String::from_iter((first..first + 40).map(|it| format!("{it}:[200,{it}]\n")))
+    };
+    let has_accepted = |count| BTreeSet::from_iter(service.accepted.lock().clone()).len() == count;
+
+    append(&format!("fails:[500,-1]\nhangs:[0,-2]\nrefused:[422,-3]\nfails:[200,-4]\n{}", many(0)));
+    let _runner =
+        local.background(&run, &[("SECRET", &format!("whsec_{}", BASE64.encode(SECRET)))]);
+    until(|| has_accepted(40) && letters(&local, "w.call").len() == 4);
+    let expected = [
+        "fails failed 6 status 500 Internal Server Error no",
+        "hangs failed 6 no answer in time",
+        "refused failed 1 status 422 Unprocessable Entity no",
+        "fails waiting 0",
+    ];
+    assert_eq!(letters(&local, "w.call"), expected);
+    let calls = std::mem::take(&mut *service.calls.lock());
+    assert!(calls[45].0 - calls[0].0 > Duration::from_secs(1), "20 calls a second at most");
+    let of_failing = calls.iter().filter(|(.., event)| event["data"][1] == -1);
+    assert_eq!(BTreeSet::from_iter(of_failing.map(|(_, id, it)| (id, it["id"].as_str()))).len(), 1);
+
+    service.is_down.store(true, Ordering::Relaxed);
+    append(&many(40));
+    until(|| service.calls.lock().len() >= 5);
+    std::thread::sleep(Duration::from_secs(6));
+    let count = service.calls.lock().len();
+    assert!(count <= 5 + 16 + 4, "the open circuit has let {count} calls through");
+    service.is_down.store(false, Ordering::Relaxed);
+    until(|| has_accepted(80));
+    assert_eq!(letters(&local, "w.call"), expected);
+
+    service.is_mended.store(true, Ordering::Relaxed);
+    local.succeed(&words("dead-letters retry w.call --all"), "");
+    until(|| has_accepted(84) && letters(&local, "w.call").is_empty());
+    let position = |number: &str| service.accepted.lock().iter().position(|it| it == number);
+    assert!(position("-1") < position("-4"));
+}
