@@ -7,6 +7,8 @@ A driver has the calls of the blocking Python client, and returns plain dictiona
   "fail"; with "dawdle" it takes 0.3 s for each.
 - `append_atomic(parts)` takes a list. `copy(topic, to, count)` copies events in a group, exactly
   once, and its handler fails after the last.
+- `process(topic, count, poison)` handles events by key until `count` have succeeded, and returns
+  them. Each takes 50 ms, and those whose data is in `poison` fail.
 - `increment(topic, key)` appends the next number through a repository.
 """
 
@@ -17,6 +19,7 @@ import os
 import re
 import ssl
 import subprocess
+import threading
 import time
 import warnings
 from contextlib import suppress
@@ -62,6 +65,16 @@ class Blocking:
                 pass
         return taken
 
+    def _process(self, topic, count, poison, **options):
+        handled, stop = [], threading.Event()
+
+        def handle(event):
+            time.sleep(0.05)
+            succeed(handled, event, poison, count, stop)
+
+        self.client.process(topic, handle, stop=stop, **options)
+        return handled
+
     def _append_atomic(self, parts):
         return self.client.append_atomic(*parts)
 
@@ -97,6 +110,16 @@ class Asyncio(Blocking):
         events = self.client.follow(topic, **options)
         return [await anext(events) for _ in range(count)]
 
+    async def _process(self, topic, count, poison, **options):
+        handled, stop = [], asyncio.Event()
+
+        async def handle(event):
+            await asyncio.sleep(0.05)
+            succeed(handled, event, poison, count, stop)
+
+        await self.client.process(topic, handle, stop=stop, **options)
+        return handled
+
     async def _copy(self, topic, to, count, **options):
         with suppress(HandlerError):
             async with quipu.aio.Consumer(self.client, topic, **options) as events:
@@ -117,7 +140,7 @@ class Asyncio(Blocking):
 class TypeScript:
     def __init__(self, urls, authority=None, **options):
         program = ROOT / "client/typescript/dist/test/driver.js"
-        self.process = subprocess.Popen(
+        self.program = subprocess.Popen(
             ["node", program, ",".join(urls), json.dumps(typescript_options(options))],
             env=os.environ | {"NODE_EXTRA_CA_CERTS": str(authority or "")},
             stdin=subprocess.PIPE,
@@ -130,8 +153,8 @@ class TypeScript:
 
     def call(self, *args, **options):
         line = json.dumps([*args, typescript_options(options)], default=to_typescript)
-        print(line, file=self.process.stdin, flush=True)
-        answer = json.loads(self.process.stdout.readline(), object_hook=of_typescript)
+        print(line, file=self.program.stdin, flush=True)
+        answer = json.loads(self.program.stdout.readline(), object_hook=of_typescript)
         if "error" in answer:
             raise getattr(quipu, answer["error"])(answer["problem"])
         for warning in answer["warnings"]:
@@ -139,8 +162,8 @@ class TypeScript:
         return answer.get("result")
 
     def close(self):
-        self.process.kill()
-        self.process.communicate()
+        self.program.kill()
+        self.program.communicate()
 
 
 def copy_of(event, topic):
@@ -155,6 +178,14 @@ def handle(taken, event, count, then):
     return len(taken) == count
 
 
+def succeed(handled, event, poison, count, stop):
+    if event.data in poison:
+        raise HandlerError(f"poison {event.data}")
+    handled.append(event)
+    if len(handled) >= count:
+        stop.set()
+
+
 def plain(result):
     if isinstance(result, list):
         return [plain(item) for item in result]
@@ -167,7 +198,9 @@ def camel(name):
 
 def typescript_options(options):
     return dict(
-        (f"{camel(name)}Ms", value * 1000) if name.endswith("timeout") else (camel(name), value)
+        (f"{camel(name)}Ms", value * 1000)
+        if name.endswith(("timeout", "backoff"))
+        else (camel(name), value)
         for name, value in options.items()
     )
 

@@ -243,6 +243,49 @@ def test_a_page_may_take_longer_than_the_session(cluster, connect):
     assert data(client.consume(topic, 1, "stop", group=topic)) == [15]
 
 
+@pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
+@pytest.mark.parametrize("after_failure", ["wait", "continue"])
+def test_a_poisoned_key_stops_only_itself_until_it_is_retried(cluster, connect, after_failure):
+    client, topic = connect(), cluster.topic(1)
+    # 100 keys with 10 events each, which one handler at a time would need 50 s for.
+    client.append(
+        topic, [NewEvent("t", number, subject=f"k{number % 100}") for number in range(1000)]
+    )
+    options = {"group": topic, "at_once": 50, "attempts": 2, "backoff": 0.01}
+    options["after_failure"] = after_failure
+    waiting = list(range(107, 1000, 100)) if after_failure == "wait" else []
+    handled = data(client.process(topic, 999 - len(waiting), [7], **options))
+    assert sorted(handled) == sorted(set(range(1000)) - {7, *waiting})
+    assert sorted(handled, key=lambda it: it % 100) == sorted(
+        handled, key=lambda it: (it % 100, it)
+    )
+    assert [it["lag"] for it in cluster.call("GET", f"groups/{topic}")["partitions"]] == [0]
+
+    failed, *behind = cluster.lines("dead-letters", "ls", topic)
+    assert (failed["origin"], failed["attempts"]) == (f"{topic}/0:7", 2)
+    assert failed["error"].endswith("poison 7") and failed["record"]["key"] == "k7"
+    assert [(it["status"], int(it["record"]["value"])) for it in behind] == [
+        ("waiting", number) for number in waiting
+    ]
+    cluster.quipu("dead-letters", "retry", topic, "--all")
+    assert data(client.process(topic, 1 + len(waiting), [], **options)) == [7, *waiting]
+    assert cluster.lines("dead-letters", "ls", topic) == []
+
+
+def test_handlers_share_a_topic_and_hand_partitions_over(cluster, connect):
+    topic = cluster.topic(4)
+    clients = [connect(), connect()]
+    clients[0].append(topic, [NewEvent("t", number, subject=f"k{number}") for number in range(400)])
+    with ThreadPoolExecutor() as threads:
+        first = threads.submit(clients[0].process, topic, 250, [], group=topic, at_once=1)
+        until(lambda: cluster.send("GET", f"groups/{topic}").json().get("members"))
+        second = data(clients[1].process(topic, 30, [], group=topic, at_once=1))
+        assert not first.done()
+        handled = data(first.result()) + second
+    lag = sum(it["lag"] for it in cluster.call("GET", f"groups/{topic}")["partitions"])
+    assert len(set(handled)) == len(handled) == 400 - lag
+
+
 def test_logins_and_certificates_are_checked(secure, connect):
     topic, trusting = secure.topic(), {"urls": secure.urls, "authority": secure.authority}
     connect(**trusting, user="root", password="pässword").append(topic, NewEvent("t", 1))

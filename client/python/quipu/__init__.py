@@ -2,6 +2,7 @@
 
 `_calls`, `_group` and `_repository` hold the logic once, as generators that yield requests.
 `_session` adds retries and failover, and `_blocking` and `aio` do the I/O.
+`_handlers` and `_dead_letters` run `process` for both, on asyncio.
 """
 
 from ._blocking import Client, Consumer, Repository
@@ -10,6 +11,7 @@ from ._errors import (
     AccessError,
     ConflictError,
     NotFoundError,
+    PermanentError,
     QuipuError,
     QuipuWarning,
     UnavailableError,
@@ -28,6 +30,7 @@ __all__ = [
     "NotFoundError",
     "Page",
     "Part",
+    "PermanentError",
     "Placed",
     "QuipuError",
     "QuipuWarning",

@@ -1,8 +1,11 @@
 """The blocking client: runs the steps of a call with urllib3."""
 
+import asyncio
+import inspect
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import cached_property, wraps
 from ssl import SSLCertVerificationError
 from typing import Concatenate, ParamSpec, Self, TypeVar, Unpack
@@ -13,6 +16,7 @@ from urllib3.exceptions import ConnectTimeoutError, HTTPError
 from . import _calls
 from ._calls import LONG_POLL_SECONDS, Key, ReadOptions
 from ._group import Member
+from ._handlers import ProcessOptions, Processor
 from ._repository import Aggregates, Decide
 from ._session import CONNECT_SECONDS, NoResponse, Request, Response, Session, Steps
 from ._types import Event, State
@@ -51,6 +55,26 @@ class Client(Session):
     def follow(self, topic: str, **options: Unpack[ReadOptions]) -> Iterator[Event]:
         """Like `read`, but waits for new events."""
         return self._events(topic, options, LONG_POLL_SECONDS)
+
+    def process(
+        self, topic: str, handle: Callable[[Event], object], **options: Unpack[ProcessOptions]
+    ) -> None:
+        """Calls `handle` for a group's events until `stop` is set, at least once.
+
+        Events of different keys are handled by several threads, and those of one key in order.
+        An event on which `handle` keeps raising becomes a dead letter.
+        """
+        if inspect.iscoroutinefunction(handle):
+            raise TypeError("an async handler needs the client of quipu.aio")
+        with ThreadPoolExecutor(max(1, options.get("at_once", 16))) as threads:
+
+            def in_thread(event: Event) -> Awaitable[object]:
+                return asyncio.wrap_future(threads.submit(handle, event))
+
+            def run(steps: Steps[T]) -> Awaitable[T]:
+                return asyncio.to_thread(self._run, steps)
+
+            asyncio.run(Processor(self, run, topic, in_thread, **options).run())
 
     def close(self) -> None:
         self._pools.clear()

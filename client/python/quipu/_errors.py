@@ -43,6 +43,10 @@ class UnavailableError(QuipuError):
     """No node could complete the call in time. It may succeed later."""
 
 
+class PermanentError(Exception):
+    """A handler of `process` raises this if no further attempt can succeed."""
+
+
 class QuipuWarning(UserWarning):
     """A result leaves something out, such as events that a filter could not read."""
 

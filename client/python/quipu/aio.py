@@ -1,7 +1,7 @@
 """The client for asyncio: runs the steps of a call with aiohttp."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from functools import wraps
 from io import BytesIO
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
@@ -11,6 +11,7 @@ import aiohttp
 from . import _calls
 from ._calls import LONG_POLL_SECONDS, Key, ReadOptions
 from ._group import Member
+from ._handlers import ProcessOptions, Processor
 from ._repository import Aggregates, Decide
 from ._session import CONNECT_SECONDS, NoResponse, Request, Response, Session, Steps
 from ._types import Event, State
@@ -53,6 +54,19 @@ class Client(Session):
     def follow(self, topic: str, **options: Unpack[ReadOptions]) -> AsyncIterator[Event]:
         """Like `read`, but waits for new events."""
         return self._events(topic, options, LONG_POLL_SECONDS)
+
+    async def process(
+        self,
+        topic: str,
+        handle: Callable[[Event], Awaitable[object]],
+        **options: Unpack[ProcessOptions],
+    ) -> None:
+        """Calls `handle` for a group's events until `stop` is set, at least once.
+
+        Events of different keys are handled concurrently, and those of one key in order.
+        An event on which `handle` keeps raising becomes a dead letter.
+        """
+        await Processor(self, self._run, topic, handle, **options).run()
 
     async def close(self) -> None:
         http, self._http = self._http, None

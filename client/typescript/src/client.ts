@@ -1,5 +1,6 @@
-// The client's calls. `group` has the member of a consumer group.
+// The client's calls. `group` has the member of a consumer group, and `handlers` one with retries.
 
+import { TOPIC_SUFFIX } from "./dead-letters.js";
 import { segment, toBase64, uuid } from "./encoding.js";
 import { QuipuError } from "./errors.js";
 import { cloudEventOf, eventOf, position } from "./events.js";
@@ -14,6 +15,7 @@ import type {
   State,
 } from "./events.js";
 import { type Commit, consume, type ConsumeOptions, type Handler } from "./group.js";
+import { type ProcessOptions, Processor } from "./handlers.js";
 import { stringifyJson } from "./json.js";
 import { type Call, type ClientOptions, LONG_POLL_MS, Transport } from "./transport.js";
 
@@ -159,6 +161,24 @@ export class Client {
    */
   consume<Data>(topic: string, options: ConsumeOptions, handle: Handler<Data>): Promise<void> {
     return consume(this.#transport, topic, options, handle);
+  }
+
+  /**
+   * Calls `handle` for a group's events until `signal` aborts: for different keys concurrently, for
+   * one key in order, and at least once. An event on which it keeps throwing becomes a dead letter.
+   */
+  async process<Data>(
+    topic: string,
+    options: ProcessOptions,
+    handle: (event: Event<Data>) => unknown,
+  ): Promise<void> {
+    const processor = new Processor(this.#transport, topic, options, handle);
+    await processor.letters.refresh().catch((error: unknown) => {
+      if (!(error instanceof QuipuError && error.code === "UNKNOWN_TOPIC")) throw error;
+      const settings = { "cleanup.policy": "compact", "max.batch.bytes": "33554432" };
+      return this.createTopic(options.group + TOPIC_SUFFIX, { settings });
+    });
+    await processor.run();
   }
 
   /** Returns a key's events after the version `after`, and its version: 0 for a new key. */

@@ -48,6 +48,11 @@ export class UnavailableError extends QuipuError {
   override name = "UnavailableError";
 }
 
+/** A handler of `process` throws this if no further attempt can succeed. */
+export class PermanentError extends Error {
+  override name = "PermanentError";
+}
+
 export function errorOf(problem: Problem): QuipuError {
   if (problem.status === 401 || problem.status === 403) return new AccessError(problem);
   if (problem.status === 404) return new NotFoundError(problem);

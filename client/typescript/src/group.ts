@@ -70,7 +70,7 @@ export async function consume<Data>(
           page.events.shift();
         }
       } finally {
-        await commit(transport, path, page);
+        await commitPage(transport, path, page);
       }
     }
   } catch (error) {
@@ -81,11 +81,17 @@ export async function consume<Data>(
 }
 
 /** Commits a page up to the events that are still in it. */
-async function commit(transport: Transport, path: string, { events, commit }: Polled) {
-  if (!commit.offsets.length) return;
-  for (const end of commit.offsets) {
-    end.offset = events.find((event) => event.partition === end.partition)?.offset ?? end.offset;
+function commitPage(transport: Transport, path: string, page: Polled) {
+  for (const end of page.commit.offsets) {
+    const unhandled = page.events.find((event) => event.partition === end.partition);
+    end.offset = unhandled?.offset ?? end.offset;
   }
+  return commit(transport, path, page.commit);
+}
+
+/** Commits a member's offsets. It is no error if its session has ended, or the group is ahead. */
+export async function commit(transport: Transport, path: string, commit: Polled["commit"]) {
+  if (!commit.offsets.length) return;
   try {
     await transport.call("POST", `${path}/commit`, { body: stringifyJson(commit) });
   } catch (error) {

@@ -13,11 +13,13 @@ export {
   AccessError,
   ConflictError,
   NotFoundError,
+  PermanentError,
   QuipuError,
   UnavailableError,
 } from "./errors.js";
 export type { Appended, CloudEvent, Event, Moment, NewEvent, Page, State } from "./events.js";
 export type { Commit, ConsumeOptions, Handler } from "./group.js";
+export type { ProcessOptions } from "./handlers.js";
 export { parseJson, stringifyJson } from "./json.js";
 export { Repository } from "./repository.js";
 export type { ClientOptions } from "./transport.js";

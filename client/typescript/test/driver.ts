@@ -39,6 +39,15 @@ const calls = {
     });
     await copied.catch((error: Error) => error === failure || Promise.reject(error));
   },
+  async process(topic: string, count: number, poison: number[], options: { group: string }) {
+    const [handled, stop] = [[] as Event[], new AbortController()];
+    await client.process<number>(topic, { ...options, signal: stop.signal }, async (event) => {
+      await new Promise((wake) => setTimeout(wake, 50));
+      if (poison.includes(event.data)) throw new Error(`poison ${event.data}`);
+      if (handled.push(event) >= count) stop.abort();
+    });
+    return handled;
+  },
   increment(topic: string, key: string) {
     const counters = new Repository<number, number>(
       client,

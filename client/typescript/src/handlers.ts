@@ -1,0 +1,317 @@
+// Handles the events of different keys concurrently, with retries and dead letters.
+//
+// A poll rereads from the commits and releases partitions at once. So a member reads ahead by its
+// own cursor, polls only to keep its session, and ends its work BEFORE a poll that may release.
+
+import { DeadLetters, originOf, type PageJson, sequenceOf } from "./dead-letters.js";
+import { segment, uuid } from "./encoding.js";
+import { PermanentError, QuipuError } from "./errors.js";
+import { type Event, type EventJson, eventOf, position } from "./events.js";
+import { commit, type ConsumeOptions } from "./group.js";
+import { stringifyJson } from "./json.js";
+import type { Transport } from "./transport.js";
+
+export interface ProcessOptions extends ConsumeOptions {
+  /** How many calls of the handler run at the same time. Default: 16. */
+  atOnce?: number;
+  /** How often the handler may throw before an event becomes a dead letter. Default: 5. */
+  attempts?: number;
+  /** The pause after the first failure; it doubles, up to a minute. Default: 500. */
+  backoffMs?: number;
+  /** What the later events of a dead letter's key do. Default: `"wait"`. */
+  afterFailure?: "wait" | "continue";
+}
+
+interface GroupJson {
+  members: { id: string }[];
+  partitions: {
+    topic: string;
+    partition: number;
+    committed_offset: number | null;
+    member_id: string;
+  }[];
+}
+
+interface Committer {
+  member_id: string;
+  generation: number;
+}
+
+/** How often a member commits, polls, and looks for dead letters to handle. */
+const TICK_MS = 1_000;
+/** Reading pauses at this many unfinished events, or characters of their data. */
+const UNFINISHED_MAX = 20_000;
+const UNFINISHED_CHARACTERS_MAX = 64 << 20;
+/** A key that is working through its dead letters stores new events behind them from this count on. */
+const QUEUED_BEHIND_LETTERS_MAX = 100;
+
+export class Processor<Data> {
+  readonly letters: DeadLetters;
+  readonly #options;
+  readonly #group: string;
+  readonly #member: string;
+  #halt = new AbortController();
+  #failure?: { error: unknown };
+  /** The next offset to read, and the sizes of the unfinished events before it. */
+  #positions = new Map<number, number>();
+  #committed = new Map<number, number>();
+  readonly #unfinished = new Map<EventJson, number>();
+  readonly #queues = new Map<string, EventJson[]>();
+  readonly #tasks = new Set<Promise<void>>();
+  /** The calls that wait for one of the `atOnce` places, and those that pause. */
+  readonly #waiting = new Set<() => void>();
+  readonly #pausing = new Set<() => void>();
+  #freePlaces: number;
+
+  constructor(
+    readonly transport: Transport,
+    readonly topic: string,
+    options: ProcessOptions,
+    readonly handle: (event: Event<Data>) => unknown,
+  ) {
+    const { atOnce = 16, attempts = 5, backoffMs = 500, afterFailure = "wait", ...rest } = options;
+    const {
+      group,
+      name = uuid(),
+      where,
+      start,
+      sessionTimeoutMs = 30_000,
+      signal,
+      ...unknown
+    } = rest;
+    for (const name of Object.keys(unknown)) throw new TypeError(`process has no option ${name}`);
+    if (!group) throw new TypeError("process needs a group");
+    if (!(atOnce >= 1 && attempts >= 1 && ["wait", "continue"].includes(afterFailure))) {
+      throw new RangeError("atOnce and attempts start at 1; afterFailure is wait or continue");
+    }
+    const inOrder = afterFailure === "wait";
+    this.#options = { attempts, backoffMs, inOrder, where, start, sessionTimeoutMs, signal };
+    this.#freePlaces = atOnce;
+    this.#group = `/v1/groups/${segment(group)}`;
+    this.#member = `${this.#group}/members/${segment(name)}`;
+    this.letters = new DeadLetters(transport, group, topic);
+  }
+
+  async run(): Promise<void> {
+    try {
+      while (!this.#options.signal?.aborted) await this.#serveAssignment();
+    } finally {
+      await this.transport.call("DELETE", this.#member);
+    }
+  }
+
+  /** Works until the assignment may change. */
+  async #serveAssignment(): Promise<void> {
+    const { signal, sessionTimeoutMs, inOrder } = this.#options;
+    const committer = await this.#heartbeat();
+    const group = await this.#describe();
+    const hasChanged = async () =>
+      stringifyJson(await this.#heartbeat()) !== stringifyJson(committer);
+    // Only an unchanged generation shows that these partitions are those of `committer`.
+    if (await hasChanged()) return;
+    const members = membersOf(group);
+    this.#committed = new Map();
+    for (const { topic, partition, committed_offset, member_id } of group.partitions) {
+      const isOwn = topic === this.topic && member_id === committer.member_id;
+      if (isOwn && committed_offset !== null) this.#committed.set(partition, committed_offset);
+    }
+    [this.#positions, this.#halt] = [new Map(this.#committed), new AbortController()];
+    this.#unfinished.clear();
+    // The earlier owner of a partition may have written dead letters.
+    await this.letters.refresh();
+    const halt = () => {
+      this.#halt.abort();
+      this.#pausing.forEach((wake) => wake());
+    };
+    signal?.addEventListener("abort", halt);
+    this.#spawn(this.#read());
+    try {
+      while (!signal?.aborted) {
+        for (const sequence of this.letters.bySequence.keys()) {
+          const isDue = this.letters.nextDue(sequence, inOrder) < Infinity;
+          if (isDue && this.#positions.has(parseInt(sequence))) this.#enqueue(sequence, []);
+        }
+        await this.#pause(Math.min(TICK_MS, sessionTimeoutMs / 3));
+        if (this.#failure || signal?.aborted || membersOf(await this.#describe()) !== members)
+          break;
+        await this.#commitFinished(committer);
+        if (await hasChanged()) break;
+        await this.letters.refresh();
+      }
+    } finally {
+      signal?.removeEventListener("abort", halt);
+      halt();
+      await Promise.all(this.#tasks);
+      await this.#commitFinished(committer);
+    }
+    if (this.#failure) throw this.#failure.error;
+  }
+
+  async #read(): Promise<void> {
+    if (!this.#positions.size) return;
+    const { signal } = this.#halt;
+    const read = (more: object, waitMs = 0) => {
+      const partitions = [...this.#positions.keys()].join();
+      const query = { partitions, where: this.#options.where, wait_ms: waitMs, ...more };
+      const path = `/v1/topics/${segment(this.topic)}/events`;
+      return this.transport.call<PageJson>("GET", path, { query, waitMs, signal });
+    };
+    // A cursor is the topic's number, and each partition with its offset.
+    let cursor = `${parseInt((await read({ from: "latest", limit: 1 })).cursor)}`;
+    this.#positions.forEach((offset, partition) => (cursor += `_${partition}.${offset}`));
+    while (!signal.aborted) {
+      const characters = [...this.#unfinished.values()].reduce((sum, size) => sum + size, 0);
+      if (this.#unfinished.size >= UNFINISHED_MAX || characters >= UNFINISHED_CHARACTERS_MAX) {
+        await this.#pause(20);
+        continue;
+      }
+      const page = await read({ cursor }, 5_000);
+      for (const event of page.events) {
+        this.#unfinished.set(event, sizeOf(event.data ?? event.data_base64));
+        this.#enqueue(sequenceOf(event), [event]);
+      }
+      cursor = page.cursor;
+      const pairs = cursor.split("_").slice(1);
+      this.#positions = new Map(pairs.map((it) => it.split(".").map(Number) as [number, number]));
+    }
+  }
+
+  /** Each sequence with a queue has one task, which ends when nothing is left to do. */
+  #enqueue(sequence: string, events: EventJson[]): void {
+    if (this.#queues.get(sequence)?.push(...events) !== undefined) return;
+    this.#queues.set(sequence, events);
+    const work = async () => {
+      try {
+        // No await may come between the check for more work and the queue's removal.
+        for (let step; !this.#halt.signal.aborted && (step = this.#step(sequence, events));) {
+          (await step).forEach((event) => this.#unfinished.delete(event));
+        }
+      } finally {
+        this.#queues.delete(sequence);
+      }
+    };
+    this.#spawn(work());
+  }
+
+  /** Starts the sequence's next step, which returns the events that it has finished. */
+  #step(sequence: string, queue: EventJson[]): Promise<EventJson[]> | undefined {
+    const { inOrder } = this.#options;
+    const isLetter = ({ offset }: EventJson) => this.letters.bySequence.get(sequence)?.has(offset);
+    const [next, due] = [queue[0], this.letters.nextDue(sequence, inOrder)];
+    const waits = inOrder && next && this.letters.first(sequence) < next.offset;
+    // An event comes again after a crash, although it is a dead letter already.
+    if (next && isLetter(next)) return Promise.resolve(queue.splice(0, 1));
+    if (due < Infinity && !(waits && queue.length >= QUEUED_BEHIND_LETTERS_MAX)) {
+      return this.letters.get(sequence, due).then(async (letter) => {
+        const isHandled = letter && (await this.#attempt(letter.event, letter.attempts));
+        if (isHandled) await this.letters.write([letter.event]);
+        return [];
+      });
+    }
+    if (waits) {
+      const count = queue.findIndex(isLetter);
+      const events = queue.splice(0, count < 0 ? queue.length : count);
+      const letters = events.map((event) => ({
+        status: "waiting" as const,
+        attempts: 0,
+        error: "",
+        event,
+      }));
+      return this.letters.write(letters).then(() => events);
+    }
+    return next && this.#attempt(queue.shift()!, 0).then(() => [next]);
+  }
+
+  /** Returns whether the handler has succeeded. If not, the event is a dead letter. */
+  async #attempt(event: EventJson, earlierAttempts: number): Promise<boolean> {
+    const { attempts, backoffMs } = this.#options;
+    for (let attempt = 1; ; attempt++) {
+      if (this.#freePlaces-- <= 0) await new Promise<void>((wake) => this.#waiting.add(wake));
+      let failure;
+      try {
+        // A copy, since the handler may change its data.
+        if (!this.#halt.signal.aborted)
+          return (await this.handle(eventOf(structuredClone(event))), true);
+      } catch (error) {
+        failure = { error };
+      } finally {
+        this.#freePlaces++;
+        const [wake] = this.#waiting;
+        if (wake && this.#waiting.delete(wake)) wake();
+      }
+      if (!failure) throw this.#halt.signal.reason;
+      if (attempt >= attempts || failure.error instanceof PermanentError) {
+        const error = String(failure.error)
+          .slice(0, 2_000)
+          .replace(/\p{Cs}/gu, "?");
+        await this.letters.write([
+          { status: "failed", attempts: earlierAttempts + attempt, error, event },
+        ]);
+        this.transport.warn(`${originOf(event)} is a dead letter: ${error}`);
+        return false;
+      }
+      const pauseMs = Math.min(backoffMs * 2 ** (attempt - 1), Math.max(backoffMs, 60_000));
+      await this.#pause(pauseMs * (1 - Math.random() / 4));
+    }
+  }
+
+  async #commitFinished(committer: Committer): Promise<void> {
+    const ends = new Map(this.#positions);
+    for (const { partition, offset } of this.#unfinished.keys()) {
+      ends.set(partition, Math.min(offset, ends.get(partition)!));
+    }
+    const offsets = [...ends]
+      .filter(([partition, offset]) => offset > this.#committed.get(partition)!)
+      .map(([partition, offset]) => ({ topic: this.topic, partition, offset }));
+    // A poll commits past what a filter leaves out, so each of these may be behind by itself.
+    for (const some of this.#options.where ? offsets.map((it) => [it]) : [offsets]) {
+      await commit(this.transport, this.#group, { ...committer, offsets: some });
+    }
+    offsets.forEach(({ partition, offset }) => this.#committed.set(partition, offset));
+  }
+
+  async #heartbeat(): Promise<Committer> {
+    const { where, start, sessionTimeoutMs: session_timeout_ms } = this.#options;
+    const poll = { topic: this.topic, where, from: position(start), session_timeout_ms };
+    const body = stringifyJson({ ...poll, limit: 1, wait_ms: 0 });
+    const path = `${this.#member}/poll`;
+    const { commit } = await this.transport.call<{ commit: Committer }>("POST", path, { body });
+    return { member_id: commit.member_id, generation: commit.generation };
+  }
+
+  #describe(): Promise<GroupJson> {
+    return this.transport.call<GroupJson>("GET", this.#group).catch((error: unknown) => {
+      if (!(error instanceof QuipuError && error.code === "UNKNOWN_GROUP")) throw error;
+      return { members: [], partitions: [] };
+    });
+  }
+
+  /** Ends early if the member halts. */
+  #pause(ms: number): Promise<void> {
+    return new Promise((resolve) => {
+      const wake = () => (clearTimeout(timer), this.#pausing.delete(wake), resolve());
+      const timer = setTimeout(wake, this.#halt.signal.aborted ? 0 : ms);
+      this.#pausing.add(wake);
+    });
+  }
+
+  #spawn(work: Promise<void>): void {
+    const noteFailure = (error: unknown) => {
+      if (!this.#halt.signal.aborted || error !== this.#halt.signal.reason)
+        this.#failure ??= { error };
+    };
+    const task: Promise<void> = work.catch(noteFailure).finally(() => this.#tasks.delete(task));
+    this.#tasks.add(task);
+  }
+}
+
+/** A partition is revoked only when this changes. */
+function membersOf({ members, partitions }: GroupJson): string {
+  return `${members.map(({ id }) => id).join()} ${partitions.length}`;
+}
+
+/** Roughly the characters of a value as JSON. */
+function sizeOf(value: unknown): number {
+  if (typeof value !== "object" || !value) return typeof value === "string" ? value.length : 8;
+  return Object.values(value).reduce((sum: number, it) => sum + 8 + sizeOf(it), 0);
+}
