@@ -1,6 +1,7 @@
 """The console in Chromium. With `SCREENSHOTS=FOLDER`, each view is saved there in both themes."""
 
 import re
+import subprocess
 import threading
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -64,6 +65,49 @@ def test_the_overview_shows_the_backup_and_the_tier(page, tmp_path):
         expect(cells).to_have_text([topic, "on", re.compile("B"), re.compile(r"\d kB")])
         cluster.quipu("topic", "rm", topic, "--yes")
         expect(backup).to_contain_text(f"Deleted, and restorable: {topic}")
+
+
+def test_dead_letters_are_shown_as_text_and_can_be_retried_and_dropped(cluster, page):
+    topic = cluster.topic(1)
+    cluster.quipu("append", topic, "-K", ":", input='a:{"n":1.10}\na:2\nb:3\n')
+    consume = ["consume", topic, "--group", topic, "--idle-exit", "3s", "--attempts", "1", "--exec"]
+    cluster.quipu(*consume, "echo '<b>no stock</b>' >&2; false")
+    page.goto(f"{cluster.urls[0]}/#/letters")
+    link(page, topic)
+    expect(page.locator("h2")).to_have_text("Failed: 2 · Waiting: 1 · To retry: 0")
+    rows = page.locator("tbody tr")
+    expect(rows.first).to_contain_text("<b>no stock</b>")
+    save(page, "dead-letters")
+    page.on("dialog", lambda dialog: dialog.accept())
+    rows.nth(2).get_by_role("button", name="Drop").press("Enter")
+    rows.first.get_by_role("button", name="Retry").press("Enter")
+    expect(page.locator("h2")).to_have_text("Failed: 0 · Waiting: 1 · To retry: 1")
+    assert cluster.quipu(*consume, "cat") == '{"n":1.10}\n2\n'
+    expect(rows).to_have_count(0)
+
+
+def test_the_flow_of_rules_has_rates_lag_and_counts(cluster, page):
+    for topic in ["purchases", "payments", "review", "shipping", "stock", "alerts", "sales"]:
+        cluster.topic(2, topic)
+    shop = ROOT / "examples/shop"
+    command = [BIN / "quipu", "run", shop / "rules.toml"]
+    with subprocess.Popen(command, cwd=cluster.folder, env=cluster.env) as runner:
+        try:
+            cluster.quipu("append", "purchases", "--key", "order-1", input="not json\n")
+            page.goto(f"{cluster.urls[0]}/#/rules")
+            link(page, "shop")
+            expect(page.locator("h2")).to_have_text("Runners: 1")
+            flow = page.get_by_label("Flow")
+            expect(flow).to_contain_text(re.compile(r"unpaidexpect · 0/s · lag 0"))
+            expect(flow.get_by_role("link", name="stock")).to_be_visible()
+            save(page, "rules")
+            cluster.call("POST", "topics/purchases/events", {"total": 900}, type="order.placed")
+            cells = page.get_by_role("row").filter(has_text="review").get_by_role("cell")
+            expect(cells.nth(7)).to_have_text("1")
+        finally:
+            runner.kill()
+    cluster.quipu("append", "payments", "--key", "order-1", input="{}\n{}\n")
+    expect(flow).to_contain_text(re.compile(r"unpaidexpect · 0/s · lag 2"))
 
 
 def test_a_latency_target_is_plotted_with_its_p99(cluster, page):

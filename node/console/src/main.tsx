@@ -7,15 +7,25 @@ import { login, setLogin } from "./api";
 import { Field, Form } from "./form";
 import { Failure } from "./table";
 import { Access } from "./views/access";
+import { DeadLetters } from "./views/dead-letters";
 import { OneEvent } from "./views/events";
 import { Group, Groups } from "./views/groups";
 import { Key } from "./views/key";
 import { Overview } from "./views/overview";
+import { Rules } from "./views/rules";
 import { Sql } from "./views/sql";
 import { Topic, Topics } from "./views/topics";
 import { Trace } from "./views/trace";
 
-const MENU = { Overview: "", Topics: "topics", Groups: "groups", SQL: "sql", Access: "access" };
+const MENU = {
+  Overview: "",
+  Topics: "topics",
+  Groups: "groups",
+  Rules: "rules",
+  "Dead letters": "letters",
+  SQL: "sql",
+  Access: "access",
+};
 
 /** Each view, with its item of the menu. */
 const VIEWS = new Map<string, [ComponentType<{ params: Params }>, keyof typeof MENU]>([
@@ -27,6 +37,8 @@ const VIEWS = new Map<string, [ComponentType<{ params: Params }>, keyof typeof M
   ["trace", [Trace, "Topics"]],
   ["groups", [Groups, "Groups"]],
   ["group", [Group, "Groups"]],
+  ["rules", [Rules, "Rules"]],
+  ["letters", [DeadLetters, "Dead letters"]],
   ["sql", [Sql, "SQL"]],
   ["access", [Access, "Access"]],
 ]);
