@@ -29,6 +29,7 @@ use crate::violation::Violation;
 use crate::workload::backup::BackupWorkload;
 use crate::workload::compaction::CompactionWorkload;
 use crate::workload::events::EventWorkload;
+use crate::workload::rules::RuleWorkload;
 use crate::workload::transactions::TransactionWorkload;
 use crate::workload::{Phase, TOPIC, WaitGroup, Worker};
 use crate::world::RunningNodes;
@@ -66,6 +67,7 @@ pub struct Operator {
     pub transactions: Rc<TransactionWorkload>,
     pub compaction: Rc<CompactionWorkload>,
     pub backup: Rc<BackupWorkload>,
+    pub rules: Rc<RuleWorkload>,
     pub violation_sink: ViolationSink,
 }
 
@@ -109,6 +111,8 @@ impl Operator {
         require("the end of all erasures", SERVES_WITHIN * 2, final_state).await?;
         let final_state = async || Box::pin(self.backup.read_final_state(&client)).await;
         require("a restore of the present", SERVES_WITHIN * 2, final_state).await?;
+        let final_state = async || Box::pin(self.rules.read_final_state(&client)).await;
+        require("the last outputs of rules", SERVES_WITHIN * 2, final_state).await?;
         self.fetch_group_offsets(&client, plan.topic.partitions).await
     }
 

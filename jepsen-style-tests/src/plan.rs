@@ -67,6 +67,8 @@ pub struct Plan {
     pub has_compaction: bool,
     #[serde(default)]
     pub has_backup: bool,
+    #[serde(default)]
+    pub has_rules: bool,
     /// The appends of each such client before it sets `keys=indexed`; with 0 the topic begins so.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub appends_before_key_index: u32,
@@ -236,6 +238,7 @@ impl Plan {
             has_transactions: false,
             has_compaction: false,
             has_backup: false,
+            has_rules: false,
             appends_before_key_index: 0,
             events: None,
             guests: 0,
@@ -271,6 +274,10 @@ impl Plan {
                 }
             }
             Workload::Backup => plan.with_backup(&mut rng),
+            Workload::Rules => {
+                let producers = plan.producers[..1].to_vec();
+                Self { has_rules: true, producers, readers: 0, consumers: 0, committers: 1, ..plan }
+            }
             Workload::Aggregates => plan.with_aggregates(&mut rng),
             Workload::Kafka => plan.with_kafka(&mut rng),
             Workload::Events => plan.with_events(&mut rng),

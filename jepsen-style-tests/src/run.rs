@@ -30,6 +30,7 @@ use crate::workload::access::AccessWorkload;
 use crate::workload::backup::BackupWorkload;
 use crate::workload::compaction::CompactionWorkload;
 use crate::workload::events::EventWorkload;
+use crate::workload::rules::RuleWorkload;
 use crate::workload::transactions::TransactionWorkload;
 use crate::workload::{
     Phase, WaitGroup, Worker, aggregates, consume, groups, kafka, members, orders, produce, read,
@@ -92,6 +93,9 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
     if plan.has_backup {
         violations.extend(simulation.backup.check(&simulation.world, &mut faults));
     }
+    if plan.has_rules {
+        violations.extend(simulation.rules.check(&mut faults));
+    }
     if plan.guests > 0 {
         faults.count("calls of users", simulation.guests.served.get());
         faults.count("calls of revoked users", simulation.guests.kept_out.get());
@@ -140,6 +144,7 @@ struct Simulation {
     transactions: Rc<TransactionWorkload>,
     compaction: Rc<CompactionWorkload>,
     backup: Rc<BackupWorkload>,
+    rules: Rc<RuleWorkload>,
     guests: AccessWorkload,
     /// When the faults were healed.
     healed: Option<Duration>,
@@ -164,6 +169,7 @@ impl Simulation {
             transactions: Rc::default(),
             compaction: Rc::default(),
             backup: Rc::new(BackupWorkload::new(plan)),
+            rules: Rc::default(),
         };
         simulation.with_clients(plan)
     }
@@ -201,6 +207,7 @@ impl Simulation {
             transactions: self.transactions.clone(),
             compaction: self.compaction.clone(),
             backup: self.backup.clone(),
+            rules: self.rules.clone(),
             violation_sink: self.violation_sink.clone(),
         };
         self.world.add_client("operator", operator.run(plan.clone()));
@@ -270,6 +277,9 @@ impl Simulation {
         }
         if plan.has_backup {
             all.extend(self.backup.tasks(|name| workers.new_worker(self, plan, name)));
+        }
+        if plan.has_rules {
+            all.extend(self.rules.tasks(|name| workers.new_worker(self, plan, name)));
         }
         if plan.sets_targets {
             all.push(targets::set_targets(workers.new_worker(self, plan, "targets")).boxed_local());

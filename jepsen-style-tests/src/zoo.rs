@@ -45,6 +45,8 @@ pub enum Exposure {
     Compaction(&'static str),
     /// Tiered topics, and restores.
     Backup(&'static str),
+    /// Runners of rules.
+    Rules(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
     Cuts,
     /// The loss of a node under many partitions (`quipu-sim load failover`).
@@ -86,6 +88,7 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("removals_have_reasons", &["survivor-changed", "removed-wrongly", "returned", "not-erased"]),
     ("restores_match_history", &["restore-differs", "restore-torn", "restore-unerased"]),
     ("backups_are_whole", &["backup-damaged"]),
+    ("rules_emit_once", &["rule-output-differs", "runner-ended"]),
     ("metadata_agrees", &["metadata-differ"]),
     ("levels_are_kept", &["finalized-too-early", "refused-wrongly", "used-too-early"]),
     (
@@ -131,7 +134,8 @@ macro_rules! planted_bugs {
 }
 
 use Exposure::{
-    Access, Aggregates, Backup, Compaction, Cuts, Events, Groups, Kafka, Load, Seeds, Transactions,
+    Access, Aggregates, Backup, Compaction, Cuts, Events, Groups, Kafka, Load, Rules, Seeds,
+    Transactions,
 };
 
 planted_bugs! {
@@ -245,6 +249,8 @@ planted_bugs! {
         Backup("none"), true;
     RestoreForgetsErasure: "backup", ["restores_match_history"], Backup("none"), true;
     RestoreTearsTransaction: "backup", ["restores_match_history"], Backup("none"), true;
+    RuleOutputsFirst: "rules", ["rules_emit_once"], Rules("crash,slow-disk"), true;
+    RuleStateStays: "rules", ["rules_emit_once"], Rules("none"), true;
 }
 
 #[cfg(test)]
@@ -272,7 +278,7 @@ mod tests {
         for planted in PLANTED_BUGS {
             if let Seeds(faults) | Groups(faults) | Kafka(faults) | Events(faults)
             | Aggregates(faults) | Access(faults) | Transactions(faults)
-            | Compaction(faults) | Backup(faults) = planted.exposure
+            | Compaction(faults) | Backup(faults) | Rules(faults) = planted.exposure
             {
                 assert!(FaultChoice::parse(faults).is_ok(), "{:?}: {faults}", planted.bug);
             }

@@ -68,6 +68,7 @@ pub mod removals_have_reasons;
 pub mod replicas_agree;
 pub mod restores_match_history;
 pub mod retries_are_written_once;
+pub mod rules_emit_once;
 #[cfg(test)]
 pub(crate) mod scenario;
 pub mod serves_after_healing;

@@ -22,6 +22,8 @@ pub enum Workload {
     Compaction,
     /// They tier topics into an object store that has faults, and restore one at random moments.
     Backup,
+    /// They run rules, and are killed.
+    Rules,
 }
 
 impl Workload {
@@ -37,6 +39,7 @@ impl Workload {
             Workload::Transactions => " --workload transactions",
             Workload::Compaction => " --workload compaction",
             Workload::Backup => " --workload backup",
+            Workload::Rules => " --workload rules",
         }
     }
 }

@@ -17,6 +17,7 @@ pub mod orders;
 pub mod produce;
 pub mod read;
 pub mod read_after_write;
+pub mod rules;
 mod send;
 pub mod storm;
 pub mod targets;

@@ -101,6 +101,7 @@ impl BugSearch {
             Exposure::Seeds(faults) => self.run_seeds(faults, Workload::Mixed, &mut verdict)?,
             Exposure::Groups(faults) => self.run_seeds(faults, Workload::Groups, &mut verdict)?,
             Exposure::Kafka(faults) => self.run_seeds(faults, Workload::Kafka, &mut verdict)?,
+            Exposure::Rules(faults) => self.run_seeds(faults, Workload::Rules, &mut verdict)?,
             Exposure::Backup(faults) => self.run_seeds(faults, Workload::Backup, &mut verdict)?,
             Exposure::Compaction(faults) => {
                 self.run_seeds(faults, Workload::Compaction, &mut verdict)?
@@ -231,6 +232,7 @@ fn table(verdicts: &[Verdict]) -> String {
             Exposure::Groups(faults) => format!("{faults}; groups"),
             Exposure::Kafka(faults) => format!("{faults}; Kafka clients"),
             Exposure::Transactions(faults) => format!("{faults}; transactions"),
+            Exposure::Rules(faults) => format!("{faults}; rules"),
             Exposure::Backup(faults) => format!("{faults}; backup"),
             Exposure::Compaction(faults) => format!("{faults}; compaction"),
             Exposure::Aggregates(faults) => format!("{faults}; aggregates"),

@@ -193,6 +193,10 @@ bugs! {
         "a restore ignores the erasures after its moment";
     RestoreTearsTransaction: "restore-tears-transaction",
         "a restore cuts each log by its own clock, and leaves it there";
+    RuleOutputsFirst: "rule-outputs-first",
+        "a runner appends its outputs, and only then commits its state and offsets";
+    RuleStateStays: "rule-state-stays",
+        "a runner writes no tombstone for a closed window or a deadline that was met";
 }
 
 /// Whether this process has the bug.
