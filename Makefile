@@ -9,7 +9,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
   test-http sim zoo bench bench-http bench-peers bench-plan bench-transactions microbench \
-  bench-backup bench-compaction bench-sql sql test-sql fmt lint verify
+  bench-backup bench-compaction bench-rules bench-sql sql test-sql fmt lint verify
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
@@ -118,6 +118,9 @@ bench-peers: $(if $(BINARIES),,dist) ## the same load on Quipu, NATS and Kafka, 
 # With BINARIES=FOLDER it measures that quipud, and builds nothing.
 bench-transactions: $(if $(BINARIES),,dist) ## transactions on Quipu and Kafka, about five minutes
 	python3 -B scripts/peers/transaction_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
+
+bench-rules: $(if $(BINARIES),,dist) ## rules beside Kafka Streams, and handlers; about five minutes
+	python3 -B scripts/clients/rules_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
 
 bench-compaction: $(if $(BINARIES),,dist) ## compaction on Quipu and Kafka, about ten minutes
 	python3 -B scripts/peers/compaction_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
