@@ -50,7 +50,7 @@ pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Resul
         consumer.skip_malformed();
     }
     if args.exec.command.is_some() {
-        return Box::pin(exec::run(consumer, &args, &format, interrupts)).await;
+        return Box::pin(exec::run(&client, consumer, &args, &format, interrupts)).await;
     }
     let mut printer = Printer::new(format, args.count);
     let reader = PipeReader::of_stdout();

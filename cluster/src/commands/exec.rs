@@ -11,7 +11,8 @@ use std::time::Duration;
 use anyhow::anyhow;
 use quipu_batch::names;
 use quipu_client::{
-    AfterFailure, Backoff, ConsumedRecord, GroupConsumer, HandlerConfig, HandlerError,
+    AfterFailure, Backoff, Client, ConsumedRecord, DeadLetters, GroupConsumer, HandlerConfig,
+    HandlerError, Position,
 };
 use quipu_query::summary::position;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -51,6 +52,7 @@ struct Activity {
 }
 
 pub(super) async fn run(
+    client: &Client,
     mut consumer: GroupConsumer,
     args: &ConsumeArgs,
     format: &RecordFormat,
@@ -94,10 +96,21 @@ pub(super) async fn run(
             error.into()
         })
     };
+    let ends_by_itself = async {
+        // No record is handled before the group's first member has created this topic.
+        let topic = format!("{}{}", args.group, DeadLetters::TOPIC_SUFFIX);
+        for _ in 0..100 {
+            if Box::pin(client.list_offsets(&topic, 0, Position::Latest)).await.is_ok() {
+                break;
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+        idle_or_fatal(activity.subscribe(), args.idle_exit).await;
+    };
     let stop = async {
         tokio::select! {
             () = interrupts.next() => {}
-            () = idle_or_fatal(activity.subscribe(), args.idle_exit) => {}
+            () = ends_by_itself => {}
         }
     };
     let ended = Box::pin(consumer.process_by_key(config, stop, handle)).await;

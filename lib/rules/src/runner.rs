@@ -143,11 +143,12 @@ async fn run_tasks(
                 }
             }
             // The records are of no use here, but the member follows its assignment in this call.
-            polled = member.next_batch() => {
-                if let Some(error) = polled.err().map(RunError::from).filter(|it| !it.may_pass()) {
-                    return error;
-                }
-            }
+            polled = member.next_batch() => match polled {
+                Ok(_) => {}
+                Err(error) if error.retriable() => sleep(RESTART_PAUSE).await,
+                // A fenced member fails for good, whatever the outcome of its last heartbeat.
+                Err(error) => return error.into(),
+            },
         }
     }
 }

@@ -146,6 +146,10 @@ impl Task<'_> {
             Task { context, key, slot, fence, engine, committed, committed_at, outputs, is_wide };
         if checkpoint.keys > 0 {
             task.restore().await?;
+            let (found, had) = (task.engine.store.len(), checkpoint.keys);
+            if found != had {
+                context.warn(rule, &format!("its topic has the state of {found} keys, not {had}"));
+            }
         }
         Ok((task, Inputs::new(client.clone(), starts, rule.is_merged())))
     }

@@ -97,6 +97,8 @@ impl Caller {
         };
         let config = GroupConfig { start, ..context.group_config(&rule.group, rule.from.clone()) };
         let mut consumer = context.client.group_consumer(config)?;
+        let (report, name) = (context.options.report.clone(), rule.name.clone());
+        consumer.on_missed(move |missed| report(&format!("rule {name}: {missed}")));
         let handle = |record| self.deliver(context, rule, webhook, record);
         let ended = Box::pin(consumer.process_by_key(webhook.handler.clone(), stop, handle)).await;
         consumer.leave().await;
