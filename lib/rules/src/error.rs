@@ -38,10 +38,15 @@ impl RunError {
     }
 }
 
-/// A conflict or a regression means that another runner, or an operator, has changed a task.
 fn may_pass(code: Code, outcome: Outcome, retriable: bool) -> bool {
-    let changed = [ErrorCode::KeyVersionConflict, ErrorCode::OffsetRegression];
-    retriable || outcome == Outcome::Unknown || changed.map(Code::Server).contains(&code)
+    match code {
+        // Another runner, or an operator, has changed a task.
+        Code::Server(ErrorCode::KeyVersionConflict | ErrorCode::OffsetRegression) => true,
+        // A node has started with an empty directory.
+        Code::Server(ErrorCode::NotInitialized) => true,
+        Code::Server(ErrorCode::GroupInstanceFenced) => false,
+        _ => retriable || outcome == Outcome::Unknown,
+    }
 }
 
 macro_rules! from_cluster {
@@ -67,6 +72,9 @@ from_cluster!(
 
 impl From<ProcessByKeyError> for RunError {
     fn from(error: ProcessByKeyError) -> RunError {
-        RunError::Cluster { source: error.into(), may_pass: false }
+        match error {
+            ProcessByKeyError::Consume(error) => error.into(),
+            other => RunError::Cluster { source: other.into(), may_pass: false },
+        }
     }
 }

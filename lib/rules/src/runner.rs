@@ -4,6 +4,7 @@
 //! that slot. The group only divides the work: `checkpoint` keeps two runners of a task apart.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,22 +91,24 @@ pub async fn run(
     for (rule, caller) in callers {
         let (context, mut stopped) = (context.clone(), stops_webhooks.subscribe());
         webhooks.spawn(async move {
-            let ended = caller.run(&context, &rule, async { drop(stopped.changed().await) }).await;
-            ended.map_err(|error| of_rule(&rule, error))
+            loop {
+                match caller.run(&context, &rule, async { drop(stopped.changed().await) }).await {
+                    Err(error) if error.may_pass() && stopped.has_changed().is_ok() => {
+                        context.warn(&rule, &format!("it joins its group again: {error}"));
+                    }
+                    ended => return ended.map_err(|error| of_rule(&rule, error)),
+                }
+                sleep(RESTART_PAUSE).await;
+            }
         });
     }
     let reassigned = Arc::new(Notify::new());
-    let notify = reassigned.clone();
-    let mut member = context.client.group_consumer(GroupConfig {
-        start: ResetPolicy::Latest,
-        listener: Some(Listener::new(move |_| notify.notify_one())),
-        ..context.group_config(&context.rules.name, [context.rules.tasks_topic()])
-    })?;
+    let mut member = join(&context, reassigned.clone())?;
     let mut ended = tokio::select! {
         biased;
         () = &mut stop => Ok(()),
         Some(ended) = webhooks.join_next() => unwound(ended).unwrap_or(Ok(())),
-        error = Box::pin(run_tasks(context, &mut member, &reassigned)) => Err(error),
+        failed = Box::pin(run_tasks(context, &mut member, &reassigned)) => failed.map(|never| match never {}),
     };
     drop(stops_webhooks);
     member.leave().await;
@@ -115,11 +118,19 @@ pub async fn run(
     ended
 }
 
+fn join(context: &Context, reassigned: Arc<Notify>) -> Result<GroupConsumer, RunError> {
+    Ok(context.client.group_consumer(GroupConfig {
+        start: ResetPolicy::Latest,
+        listener: Some(Listener::new(move |_| reassigned.notify_one())),
+        ..context.group_config(&context.rules.name, [context.rules.tasks_topic()])
+    })?)
+}
+
 async fn run_tasks(
     mut context: Arc<Context>,
     member: &mut GroupConsumer,
-    reassigned: &Notify,
-) -> RunError {
+    reassigned: &Arc<Notify>,
+) -> Result<Infallible, RunError> {
     let mut running = Running::default();
     let mut describe = interval_at(Instant::now() + DESCRIBE_EVERY, DESCRIBE_EVERY);
     describe.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -129,7 +140,7 @@ async fn run_tasks(
             () = reassigned.notified() => running.follow(&context, member),
             Some(ended) = running.failures.join_next() => {
                 if let Some(error) = unwound(ended) {
-                    return error;
+                    return Err(error);
                 }
             }
             _ = describe.tick() => {
@@ -143,11 +154,17 @@ async fn run_tasks(
                 }
             }
             // The records are of no use here, but the member follows its assignment in this call.
-            polled = member.next_batch() => match polled {
+            polled = member.next_batch() => match polled.map_err(|it| (it.retriable(), it.into())) {
                 Ok(_) => {}
-                Err(error) if error.retriable() => sleep(RESTART_PAUSE).await,
-                // A fenced member fails for good, whatever the outcome of its last heartbeat.
-                Err(error) => return error.into(),
+                Err((true, _)) => sleep(RESTART_PAUSE).await,
+                // A member that has failed so stays failed.
+                Err((false, error @ RunError::Cluster { may_pass: true, .. })) => {
+                    (context.options.report)(&format!("joining the group again: {error}"));
+                    running = Running::default();
+                    sleep(RESTART_PAUSE).await;
+                    *member = join(&context, reassigned.clone())?;
+                }
+                Err((false, error)) => return Err(error),
             },
         }
     }
