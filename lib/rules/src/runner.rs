@@ -108,7 +108,7 @@ pub async fn run(
         biased;
         () = &mut stop => Ok(()),
         Some(ended) = webhooks.join_next() => unwound(ended).unwrap_or(Ok(())),
-        failed = Box::pin(run_tasks(context, &mut member, &reassigned)) => failed.map(|never| match never {}),
+        Err(error) = Box::pin(run_tasks(context, &mut member, &reassigned)) => Err(error),
     };
     drop(stops_webhooks);
     member.leave().await;
