@@ -4,6 +4,7 @@
 //! caller supplies the [`Target`] and whether the call is idempotent. Missing cluster metadata is
 //! fetched by `discovery`.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -70,18 +71,22 @@ impl Shared {
         R: Future<Output = Result<Response<T>, Status>>,
     {
         let mut attempts = Attempts::new(self.backoff(), policy.deadline, policy.idempotent);
-        let mut uninitialized = 0;
+        let (mut refusals, mut uninitialized) = (0, BTreeSet::new());
         loop {
-            let error = match self.attempt(target, policy, &request).await {
+            let error = match self.attempt(target, policy, &request, &mut uninitialized).await {
                 Ok(response) => return Ok(response),
                 Err(error) if policy.once => return Err(error),
                 // This node may not have joined yet, so try as many times as there are nodes.
                 Err(error) if error.is(ErrorCode::NotInitialized) => {
-                    uninitialized += 1;
-                    if uninitialized < self.routing().nodes_count() {
+                    refusals += 1;
+                    let routing = self.routing();
+                    if refusals < routing.nodes_count() {
                         continue;
                     }
-                    error
+                    // A member that has lost its disk may be the only reachable one for a while.
+                    let retriable = !matches!(target, Target::Node(_) | Target::Address(_))
+                        && routing.has_member_outside(&uninitialized);
+                    CallError { retriable, ..error }
                 }
                 Err(error) => error,
             };
@@ -96,11 +101,13 @@ impl Shared {
         attempts.on_failure(error, Instant::now(), &mut self.rng())
     }
 
+    /// Adds the node's address to `uninitialized` if it answers that it has no cluster.
     async fn attempt<T, F, R>(
         &self,
         target: &Target,
         policy: CallPolicy,
         request: &F,
+        uninitialized: &mut BTreeSet<String>,
     ) -> Result<T, CallError>
     where
         F: Fn(Connection) -> R,
@@ -132,6 +139,9 @@ impl Shared {
             _ => attempt.await,
         };
         self.learn_from(target, &address, response.as_ref().err());
+        if response.as_ref().is_err_and(|error| error.is(ErrorCode::NotInitialized)) {
+            uninitialized.insert(address);
+        }
         response.map_err(|error| match target {
             Target::Leader(..) => error.retry_if_unknown_topic(),
             _ => error,

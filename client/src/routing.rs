@@ -406,6 +406,11 @@ impl Routing {
         self.all_nodes().len()
     }
 
+    /// Whether the cluster has a known member at another address than these.
+    pub(crate) fn has_member_outside(&self, addresses: &BTreeSet<String>) -> bool {
+        self.nodes.values().any(|address| !addresses.contains(address))
+    }
+
     fn all_nodes(&self) -> Vec<String> {
         let mut all: Vec<String> = self.nodes.values().cloned().collect();
         for seed in &self.seeds {

@@ -262,6 +262,20 @@ async fn an_unjoined_node_is_skipped_but_a_missing_cluster_is_reported() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_call_waits_while_only_a_member_that_lost_its_disk_is_reachable() {
+    let cluster = FakeCluster::start(1);
+    let client = cluster.client().await;
+    cluster.state().uninitialized.insert(1);
+    cluster.network.kill(&address(2));
+    cluster.network.kill(&address(3));
+    let revive = async {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        cluster.network.revive(&address(3));
+    };
+    tokio::join!(client.new_producer(), revive).0.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_partition_that_is_not_there_is_refused_without_sending() {
     let cluster = FakeCluster::start(2);
     let client = cluster.client().await;
