@@ -272,6 +272,24 @@ def test_a_poisoned_key_stops_only_itself_until_it_is_retried(cluster, connect, 
     assert cluster.lines("dead-letters", "ls", topic) == []
 
 
+def test_a_dead_letter_of_a_command_reaches_a_handler_as_the_same_event(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    structured = '{"specversion":"1.0","id":"s1","source":"/s","type":"t","data":{"v":1}}'
+    cluster.quipu("append", topic, input=f'{structured}\n"quoted"\nplain text\n')
+    cluster.quipu("consume", topic, "-g", topic, "-q", "--idle-exit", "3s", "--exec", "exit 65")
+    cluster.quipu("dead-letters", "retry", topic, "--all")
+    retried = client.process(topic, 3, [], group=topic, at_once=1)
+    live = client.process(topic, 3, [], group=f"{topic}-live", at_once=1)
+    assert sorted(retried, key=lambda it: it.offset) == live
+
+
+def test_a_topic_of_dead_letters_with_several_partitions_is_refused(cluster, connect):
+    topic = cluster.topic(1)
+    cluster.quipu("topic", "create", f"{topic}.dead-letters", "-p", "2")
+    with pytest.raises(Exception, match="must have one partition"):
+        connect().process(topic, 1, [], group=topic)
+
+
 def test_handlers_share_a_topic_and_hand_partitions_over(cluster, connect):
     topic = cluster.topic(4)
     clients = [connect(), connect()]

@@ -54,6 +54,9 @@ class DeadLetters:
             page: Json = {"more": True}
             while page["more"]:
                 page = await self._read({"cursor": self._cursor})
+                # A cursor has a part for each partition.
+                if page["cursor"].count("_") > 1:
+                    raise ValueError(f"{self._own_topic} must have one partition")
                 for record in page["events"]:
                     self._apply(record)
                 self._cursor = page["cursor"]

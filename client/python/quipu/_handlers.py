@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from copy import deepcopy
+from inspect import isawaitable
 from typing import Literal, Protocol, Required, TypedDict
 
 from ._calls import Moment, segment
@@ -218,7 +219,9 @@ class Processor(Member[Session]):
                     raise HaltedError
                 try:
                     # A copy, since the handler may change its data.
-                    await self._handle(event_of(deepcopy(event)))
+                    result: object = self._handle(event_of(deepcopy(event)))
+                    if isawaitable(result):
+                        await result
                     return True
                 except Exception as error:
                     text = f"{type(error).__name__}: {error}"

@@ -1,7 +1,8 @@
 //! Converts between dead letters and their records (docs/formats/dead-letters.md).
 //!
 //! A letter is a CloudEvent whose data has the original as the HTTP API shows events, so that the
-//! Python and TypeScript clients and the console read and write the same letters.
+//! Python and TypeScript clients and the console read and write the same letters. That form loses
+//! details of a record, so this client adds what it needs to restore the record exactly.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +14,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{DeadLetter, DeadLetterStatus};
-use crate::{AppendRecord, ConsumedRecord, NewEvent};
+use crate::{AppendRecord, ConsumedRecord, EventReader, NewEvent};
 
 /// Longer errors are cut.
 const ERROR_BYTES_MAX: usize = 2_000;
+const CONTENT_TYPE: &str = "content-type";
+const SPEC_VERSION: &str = "ce_specversion";
 
 #[derive(Serialize, Deserialize)]
 struct Letter {
     status: String,
     attempts: u32,
     error: String,
-    event: Event,
+    event: Box<RawValue>,
 }
 
 #[derive(Default, Serialize, Deserialize)]
@@ -32,7 +35,6 @@ struct Event {
     topic: String,
     partition: u32,
     offset: u64,
-    timestamp_ms: Option<i64>,
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
@@ -52,19 +54,34 @@ struct Event {
     headers_base64: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     headers_repeated: BTreeMap<String, Vec<Option<String>>>,
+    record: Option<Original>,
+}
+
+/// The bytes of a record, in base64.
+#[derive(Serialize, Deserialize)]
+struct Original {
+    timestamp_ms: i64,
+    headers: Vec<(String, Option<String>)>,
+    /// Left out if the event's data is exactly this, and is either no JSON or large. The console
+    /// and other clients may change the text of JSON when they rewrite the letter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value: Option<String>,
 }
 
 pub(super) fn origin(record: &ConsumedRecord) -> String {
     format!("{}/{}:{}", record.topic, record.partition, record.offset)
 }
 
-pub(super) fn record(letter: &DeadLetter) -> AppendRecord {
-    let DeadLetter { record, status, attempts, error, .. } = letter;
+/// Only a new letter needs the `reader` of its record.
+pub(super) fn record(letter: &DeadLetter, reader: &EventReader) -> AppendRecord {
+    let DeadLetter { record, status, attempts, error, stored_event, .. } = letter;
+    let stored = stored_event.clone().and_then(|it| RawValue::from_string(it).ok());
+    let new = || to_raw_value(&Event::of(record, reader)).expect("its keys are text");
     let data = Letter {
         status: status.name().to_owned(),
         attempts: *attempts,
         error: error[..error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned(),
-        event: Event::of(record),
+        event: stored.unwrap_or_else(new),
     };
     let data = serde_json::to_vec(&data).expect("its keys are text");
     let event = NewEvent::new("/dead-letters", "quipu.dead-letter").subject(origin(record));
@@ -81,7 +98,7 @@ pub(super) fn letter(stored: &ConsumedRecord) -> Option<DeadLetter> {
         serde_json::from_slice(stored.value.as_ref()?).ok()?;
     let statuses = [DeadLetterStatus::Failed, DeadLetterStatus::Waiting, DeadLetterStatus::Retry];
     let status = statuses.into_iter().find(|known| known.name() == status)?;
-    let record = event.into_record()?;
+    let record = serde_json::from_str::<Event>(event.get()).ok()?.into_record()?;
     let is_own = stored.key.as_deref() == Some(origin(&record).as_bytes());
     is_own.then_some(DeadLetter {
         record,
@@ -89,20 +106,20 @@ pub(super) fn letter(stored: &ConsumedRecord) -> Option<DeadLetter> {
         attempts,
         error,
         written_at_ms: stored.timestamp_ms,
+        stored_event: Some(event.get().to_owned()),
     })
 }
 
 impl Event {
-    fn of(record: &ConsumedRecord) -> Event {
+    fn of(original: &ConsumedRecord, reader: &EventReader) -> Event {
+        let record = original.in_binary_mode(&reader.event(original));
         let text = |bytes: &Bytes| str::from_utf8(bytes).ok().map(str::to_owned);
-        let (key, data) =
-            (record.key.as_ref().and_then(text), record.value.as_ref().and_then(json));
+        let (key, data) = (record.key.as_ref().and_then(text), data_of(&record));
         let base64 = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| BASE64.encode(bytes));
         let mut event = Event {
             topic: record.topic.clone(),
             partition: record.partition,
             offset: record.offset,
-            timestamp_ms: Some(record.timestamp_ms),
             key_base64: key.is_none().then(|| base64(&record.key)).flatten(),
             key,
             data_base64: data.is_none().then(|| base64(&record.value)).flatten(),
@@ -126,11 +143,49 @@ impl Event {
         for (name, attribute) in event.attributes() {
             *attribute = headers.remove(name).flatten();
         }
-        Event { headers, ..event }
+        headers.retain(|name, _| name != SPEC_VERSION && !name.starts_with("quipu_ce_"));
+        event.headers = headers;
+        event.time = event.time.or_else(|| Some(quipu_event::rfc3339(record.timestamp_ms)));
+        let header = |it: &Header| (BASE64.encode(&it.name), base64(&it.value));
+        let is_small_json = |it: &RawValue| !it.get().starts_with('"') && it.get().len() < 1 << 20;
+        let is_exact = event.value().as_ref() == Some(&original.value)
+            && !event.data.as_deref().is_some_and(is_small_json);
+        let record = Original {
+            timestamp_ms: original.timestamp_ms,
+            headers: original.headers.iter().map(header).collect(),
+            value: base64(&original.value).filter(|_| !is_exact),
+        };
+        Event { record: Some(record), ..event }
     }
 
     fn into_record(mut self) -> Option<ConsumedRecord> {
-        let time_ms = self.time.as_deref().and_then(quipu_event::rfc3339_ms);
+        let (mut value, mut headers) = (self.value()?, Vec::new());
+        let mut timestamp_ms = self.time.as_deref().and_then(quipu_event::rfc3339_ms).unwrap_or(-1);
+        match self.record.take() {
+            Some(original) => {
+                for (name, value) in original.headers {
+                    let name = BASE64.decode(name).ok()?.into();
+                    headers.push(Header { name, value: bytes(None, value.as_deref())? });
+                }
+                value = bytes(None, original.value.as_deref())?.or(value);
+                timestamp_ms = original.timestamp_ms;
+            }
+            None => headers = self.take_headers()?,
+        }
+        Some(ConsumedRecord {
+            key: bytes(self.key, self.key_base64.as_deref())?,
+            topic: self.topic,
+            partition: self.partition,
+            offset: self.offset,
+            timestamp_ms,
+            value,
+            headers,
+            leader_epoch: 0,
+        })
+    }
+
+    /// Returns the headers of the event in binary mode.
+    fn take_headers(&mut self) -> Option<Vec<Header>> {
         let header = |name: &str, text: Option<String>| Header {
             name: name.to_owned().into(),
             value: text.map(Bytes::from),
@@ -139,33 +194,30 @@ impl Event {
         for (name, earlier) in &self.headers_repeated {
             headers.extend(earlier.iter().map(|text| header(name, text.clone())));
         }
-        // The HTTP API, whose events have no `timestamp_ms`, leaves the version out.
-        if self.timestamp_ms.is_none() && self.id.is_some() {
-            headers.push(Header::new("ce_specversion", "1.0"));
+        match self.id {
+            Some(_) => headers.push(Header::new(SPEC_VERSION, "1.0")),
+            // The time of a plain record is its timestamp.
+            None => self.time = None,
         }
         for (name, attribute) in self.attributes() {
             headers.extend(attribute.take().map(|text| header(name, Some(text))));
         }
-        headers.extend(self.headers.into_iter().map(|(name, text)| header(&name, text)));
-        for (name, encoded) in self.headers_base64 {
-            headers.push(Header::new(name, BASE64.decode(encoded).ok()?));
+        headers.extend(self.headers.iter().map(|(name, text)| header(name, text.clone())));
+        for (name, encoded) in &self.headers_base64 {
+            headers.push(Header::new(name.clone(), BASE64.decode(encoded).ok()?));
         }
-        let bytes = |text: Option<String>, encoded: Option<String>| match encoded {
-            Some(encoded) => BASE64.decode(encoded).ok().map(|bytes| Some(Bytes::from(bytes))),
-            None => Some(text.map(Bytes::from)),
-        };
-        let text = |json: &RawValue| serde_json::from_str(json.get()).ok();
-        let data = self.data.map(|json| text(&json).unwrap_or_else(|| json.get().to_owned()));
-        Some(ConsumedRecord {
-            topic: self.topic,
-            partition: self.partition,
-            offset: self.offset,
-            timestamp_ms: self.timestamp_ms.or(time_ms).unwrap_or(-1),
-            key: bytes(self.key, self.key_base64)?,
-            value: bytes(data, self.data_base64)?,
-            headers,
-            leader_epoch: 0,
-        })
+        Some(headers)
+    }
+
+    /// Returns the data as a record's value. A string is text, unless the content type says JSON.
+    #[allow(clippy::option_option, reason = "as `bytes`")]
+    fn value(&self) -> Option<Option<Bytes>> {
+        let content_type = self.headers.get(CONTENT_TYPE).and_then(Option::as_deref);
+        let is_json = content_type.is_some_and(|it| it.contains("json"));
+        let text = |json: &str| serde_json::from_str(json).ok().filter(|_| !is_json);
+        let data = self.data.as_deref().map(RawValue::get).filter(|json| *json != "null");
+        let data = data.map(|json| text(json).unwrap_or_else(|| json.to_owned()));
+        bytes(data, self.data_base64.as_deref())
     }
 
     fn attributes(&mut self) -> [(&'static str, &mut Option<String>); 7] {
@@ -181,15 +233,25 @@ impl Event {
     }
 }
 
-/// Returns a value as JSON from which its exact bytes can be read again: as it is, or else as a
-/// string. `None` unless it is UTF-8.
-fn json(value: &Bytes) -> Option<Box<RawValue>> {
-    let text = str::from_utf8(value).ok()?;
-    let is_exact =
-        |json: &&RawValue| json.get() == text && text != "null" && !text.starts_with('"');
-    match serde_json::from_str(text).ok().filter(is_exact) {
-        Some(json) => Some(json.to_owned()),
-        None => to_raw_value(text).ok(),
+/// Returns JSON as it is, other text as a string, and `None` for bytes.
+fn data_of(record: &ConsumedRecord) -> Option<Box<RawValue>> {
+    let content_type = record.header(CONTENT_TYPE).unwrap_or_default();
+    let is = |form: &str, prefix: &str| {
+        record.header("quipu_ce_data") == Some(form.as_bytes())
+            || content_type.starts_with(prefix.as_bytes())
+    };
+    let text = str::from_utf8(record.value.as_ref()?).ok();
+    let text = text.filter(|_| !is("base64", "application/octet-stream"))?;
+    let json = serde_json::from_str(text).ok().filter(|_| !is("text", "text/plain"));
+    json.or_else(|| to_raw_value(text).ok())
+}
+
+/// Returns the bytes that a text or base64 stands for, if any; `None` if that is no base64.
+#[allow(clippy::option_option, reason = "the outer one is for `?`")]
+fn bytes(text: Option<String>, encoded: Option<&str>) -> Option<Option<Bytes>> {
+    match encoded {
+        Some(encoded) => BASE64.decode(encoded).ok().map(|bytes| Some(bytes.into())),
+        None => Some(text.map(Bytes::from)),
     }
 }
 
@@ -223,8 +285,21 @@ mod tests {
                 written_at_ms: 5,
                 ..DeadLetter::new(original, DeadLetterStatus::Failed)
             };
-            assert_eq!(letter(&stored(record(&failed))), Some(failed));
+            let read = letter(&stored(record(&failed, &EventReader::default()))).unwrap();
+            assert_eq!(DeadLetter { stored_event: None, ..read }, failed);
         }
+    }
+
+    #[test]
+    fn a_letter_shows_a_structured_event_by_its_attributes_and_keeps_its_record() {
+        let value = r#"{"specversion":"1.0","id":"s1","source":"/s","type":"t","data":{"v":1}}"#;
+        let failed = DeadLetter::new(stored(AppendRecord::new(value)), DeadLetterStatus::Failed);
+        let written = stored(record(&failed, &EventReader::default()));
+        let json: serde_json::Value =
+            serde_json::from_slice(written.value.as_ref().unwrap()).unwrap();
+        let shown = ["id", "type", "time", "data"].map(|name| json["event"][name].to_string());
+        assert_eq!(shown.join(" "), r#""s1" "t" "1970-01-01T00:00:00.005Z" {"v":1}"#);
+        assert_eq!(letter(&written).unwrap().record, failed.record);
     }
 
     #[test]

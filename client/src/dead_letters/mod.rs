@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::{
-    AdminError, AppendError, AppendOptions, AppendRecord, Client, ConsumedRecord, FetchOptions,
-    NewTopic, Outcome, ReadError,
+    AdminError, AppendError, AppendOptions, AppendRecord, Client, ConsumedRecord, EventReader,
+    FetchOptions, NewTopic, Outcome, ReadError,
 };
 
 pub(crate) use index::{Index, Sequence};
@@ -43,6 +43,8 @@ pub struct DeadLetter {
     pub error: String,
     /// When the letter was last written, in milliseconds since 1970.
     pub written_at_ms: i64,
+    /// The event's JSON as its first writer stored it, which a rewrite keeps.
+    pub(crate) stored_event: Option<String>,
 }
 
 /// What happens to a dead letter next.
@@ -73,6 +75,12 @@ pub enum DeadLetterError {
     /// It can't be created.
     #[error(transparent)]
     Create(#[from] AdminError),
+    /// Somebody has created it with several partitions.
+    #[error("{topic} must have one partition")]
+    Partitioned {
+        /// Its name.
+        topic: String,
+    },
     /// It can't be read.
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -125,7 +133,9 @@ impl DeadLetters {
     /// If an append fails. Some of the letters may be retried even so.
     pub async fn retry(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
         let status = DeadLetterStatus::Retry;
-        let marked = |it: &DeadLetter| format::record(&DeadLetter { status, ..it.clone() });
+        let reader = EventReader::default();
+        let marked =
+            |it: &DeadLetter| format::record(&DeadLetter { status, ..it.clone() }, &reader);
         self.write(letters.iter().map(marked).collect()).await
     }
 
@@ -138,11 +148,17 @@ impl DeadLetters {
         self.write(tombstones.collect()).await
     }
 
-    /// Creates the topic, unless it exists.
-    pub(crate) async fn create(&self) -> Result<(), DeadLetterError> {
+    /// Creates the topic, unless it exists. Members do that themselves, if they are allowed to.
+    ///
+    /// # Errors
+    /// If the topic can't be described or created, or has several partitions.
+    pub async fn create(&self) -> Result<(), DeadLetterError> {
         let admin = self.client.admin();
         match admin.describe_topic(&self.topic).await {
             Err(AdminError::UnknownTopic { .. }) => {}
+            Ok(topic) if topic.partitions.len() > 1 => {
+                return Err(DeadLetterError::Partitioned { topic: topic.name });
+            }
             described => return Ok(described.map(drop)?),
         }
         let mut topic = NewTopic::new(&self.topic, 1);
@@ -161,8 +177,16 @@ impl DeadLetters {
         Ok(fetched.records.first().filter(|it| it.offset == offset).and_then(format::letter))
     }
 
+    /// Writes letters of one topic.
     pub(crate) async fn put(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
-        self.write(letters.iter().map(format::record).collect()).await
+        let Some(first) = letters.first() else { return Ok(()) };
+        let records = letters.iter().map(|letter| &letter.record);
+        let reader = match Box::pin(self.client.event_reader(&first.record.topic, records)).await {
+            Err(error) if error.retriable() => return Err(error.into()),
+            // The letter has its record even without the paths and schemas of a deleted topic.
+            reader => reader.unwrap_or_default(),
+        };
+        self.write(letters.iter().map(|letter| format::record(letter, &reader)).collect()).await
     }
 
     /// Returns records and the next offset. Lowers `end` to the topic's end.
@@ -205,7 +229,8 @@ impl DeadLetters {
 
 impl DeadLetter {
     pub(crate) fn new(record: ConsumedRecord, status: DeadLetterStatus) -> DeadLetter {
-        DeadLetter { record, status, attempts: 0, error: String::new(), written_at_ms: 0 }
+        let error = String::new();
+        DeadLetter { record, status, attempts: 0, error, written_at_ms: 0, stored_event: None }
     }
 
     /// Returns where the record came from, as `TOPIC/PARTITION:OFFSET`. This identifies the letter.
@@ -237,6 +262,7 @@ impl DeadLetterError {
     pub fn retriable(&self) -> bool {
         let (retriable, outcome) = match self {
             DeadLetterError::Create(error) => (error.retriable(), error.outcome()),
+            DeadLetterError::Partitioned { .. } => return false,
             DeadLetterError::Read(error) => (error.retriable(), error.outcome()),
             DeadLetterError::Append(error) => (error.retriable(), error.outcome()),
         };

@@ -49,6 +49,10 @@ export class DeadLetters {
     const read = async () => {
       for (let more = true; more;) {
         const page = await this.#read({ cursor: this.#cursor });
+        // A cursor has a part for each partition.
+        if (page.cursor.split("_").length > 2) {
+          throw new RangeError(`${this.group}${TOPIC_SUFFIX} must have one partition`);
+        }
         page.events.forEach((record) => this.#apply(record));
         ({ more, cursor: this.#cursor } = page);
       }

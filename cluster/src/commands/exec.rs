@@ -11,8 +11,8 @@ use std::time::Duration;
 use anyhow::anyhow;
 use quipu_batch::names;
 use quipu_client::{
-    AfterFailure, Backoff, Client, ConsumedRecord, DeadLetters, GroupConsumer, HandlerConfig,
-    HandlerError, Position,
+    AfterFailure, Backoff, Client, ConsumedRecord, GroupConsumer, HandlerConfig, HandlerError,
+    ProcessByKeyError,
 };
 use quipu_query::summary::position;
 use rustix::process::{Pid, Signal, kill_process_group};
@@ -96,21 +96,12 @@ pub(super) async fn run(
             error.into()
         })
     };
-    let ends_by_itself = async {
-        // No record is handled before the group's first member has created this topic.
-        let topic = format!("{}{}", args.group, DeadLetters::TOPIC_SUFFIX);
-        for _ in 0..100 {
-            if Box::pin(client.list_offsets(&topic, 0, Position::Latest)).await.is_ok() {
-                break;
-            }
-            sleep(Duration::from_millis(100)).await;
-        }
-        idle_or_fatal(activity.subscribe(), args.idle_exit).await;
-    };
+    // This takes a while the first time, and is no idle time.
+    client.dead_letters(&args.group).create().await.map_err(ProcessByKeyError::from)?;
     let stop = async {
         tokio::select! {
             () = interrupts.next() => {}
-            () = ends_by_itself => {}
+            () = idle_or_fatal(activity.subscribe(), args.idle_exit) => {}
         }
     };
     let ended = Box::pin(consumer.process_by_key(config, stop, handle)).await;

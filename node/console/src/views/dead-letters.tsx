@@ -16,7 +16,7 @@ interface Read {
   cursor?: string;
 }
 
-const STATUS = { failed: "failed", waiting: "waits for its key", retry: "is being retried" };
+const STATUS = { failed: "failed", waiting: "waits for its key", retry: "to retry" };
 
 export function DeadLetters({ params: { group } }: { params: Params }) {
   return group ? <Letters group={group} /> : <Groups />;
