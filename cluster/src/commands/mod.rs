@@ -54,7 +54,7 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
         Command::Read(_) | Command::Consume(_) | Command::Get(_) | Command::Run(_)
     );
     if global.output == OutputForm::Cloudevents && !prints_records {
-        return usage("-o cloudevents is only for `quipu read`, `consume` and `get`");
+        return usage("-o cloudevents is only for `quipu read`, `consume`, `get` and `run`");
     }
     match command {
         Command::Cluster(command) => Box::pin(cluster::run(&global, command)).await,

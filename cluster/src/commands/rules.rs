@@ -1,5 +1,6 @@
 //! `quipu run`: runs a file of rules, plays it without writing, or draws it.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context as _;
@@ -11,7 +12,7 @@ use crate::args::{GlobalArgs, OutputForm, RulesArgs};
 use crate::commands::dead_letters::text;
 use crate::commands::printer::{self, Printer};
 use crate::commands::{connect, exec, is_json};
-use crate::failure::{self, CommandError, usage};
+use crate::failure::{self, usage};
 use crate::input::events::EventFile;
 use crate::input::text_file;
 use crate::interrupts::Interrupts;
@@ -49,8 +50,8 @@ pub(super) async fn run(global: &GlobalArgs, args: RulesArgs) -> anyhow::Result<
         report: Arc::new(|line| note(&text(Some(line.as_bytes())))),
     };
     let ran = quipu_rules::run(client, rules.into(), options, interrupts.next());
-    Box::pin(ran).await.map_err(in_file)?;
-    Err(CommandError::Interrupted.into())
+    // A signal is a service's usual end, so it is a success.
+    Box::pin(ran).await.map_err(in_file)
 }
 
 async fn dry_run(global: &GlobalArgs, args: &RulesArgs, rules: &Rules) -> anyhow::Result<()> {
@@ -95,7 +96,7 @@ async fn dry_run(global: &GlobalArgs, args: &RulesArgs, rules: &Rules) -> anyhow
             ("late", counts.late),
             ("errors", counts.errors),
             ("expired", counts.expired),
-            ("lacked a field of `where`", counts.undecided),
+            ("lacked a field of a condition", counts.undecided),
         ];
         let optional = optional.iter().filter(|(_, count)| *count > 0);
         let optional = String::from_iter(optional.map(|(what, count)| format!(", {what} {count}")));
@@ -118,7 +119,7 @@ fn topic_and_path<'a>(rules: &'a Rules, input: &'a str) -> anyhow::Result<(&'a s
         topics.retain(|topic| !rules.writes(topic));
     }
     match topics[..] {
-        [topic] => Ok((topic, input)),
+        [topic] if !input.contains('=') || Path::new(input).exists() => Ok((topic, input)),
         _ => usage(format!("write --input TOPIC=FILE, with one of the topics {all}")),
     }
 }

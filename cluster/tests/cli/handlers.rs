@@ -161,6 +161,8 @@ impl Service {
         hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, SECRET), &signed, &signature).ok()?;
 
         let event: Value = serde_json::from_slice(&body).ok()?;
+        let is_whole = event["partitionkey"].is_string() && event["time"].is_string();
+        (is_whole && headers.get("authorization")? == "Bearer t").then_some(())?;
         self.calls.lock().push((Instant::now(), id.clone(), event.clone()));
         let status = match event["data"][0].as_u64() {
             _ if self.is_down.load(Ordering::Relaxed) => 503,
@@ -190,12 +192,13 @@ fn a_webhook_is_signed_limited_and_retried_and_an_outage_makes_no_dead_letters()
     let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
     let rule = format!(
         "name = 'w'\n[rules.call]\nfrom = 'jobs'\nwebhook = 'http://127.0.0.1:{port}/hook'\n\
-         secret_env = 'SECRET'\nrate = 20\ntimeout = '2s'\nattempts = 6\nbackoff = '10ms'\n"
+         secret_env = 'SECRET'\nrate = 20\ntimeout = '2s'\nattempts = 6\nbackoff = '10ms'\n\
+         authorization_env = 'TOKEN'"
     );
     fs::write(&file, rule).unwrap();
     local.succeed(&words("topic create jobs"), "");
     let run = ["run", file.to_str().unwrap()];
-    assert!(local.fail(&run, "").contains("the environment has no SECRET"));
+    assert!(local.fail(&run, "").contains("the environment has no TOKEN"));
     let append = |lines: &str| local.succeed(&words("append jobs -K :"), lines);
     let many = |first: usize| {
         String::from_iter((first..first + 40).map(|it| format!("{it}:[200,{it}]\n")))
@@ -203,8 +206,8 @@ fn a_webhook_is_signed_limited_and_retried_and_an_outage_makes_no_dead_letters()
     let has_accepted = |count| BTreeSet::from_iter(service.accepted.lock().clone()).len() == count;
 
     append(&format!("fails:[500,-1]\nhangs:[0,-2]\nrefused:[422,-3]\nfails:[200,-4]\n{}", many(0)));
-    let _runner =
-        local.background(&run, &[("SECRET", &format!("whsec_{}", BASE64.encode(SECRET)))]);
+    let secret = format!("whsec_{}", BASE64.encode(SECRET));
+    let _runner = local.background(&run, &[("SECRET", &secret), ("TOKEN", "Bearer t")]);
     until(|| has_accepted(40) && letters(&local, "w.call").len() == 4);
     let expected = [
         "fails failed 6 status 500 Internal Server Error no",

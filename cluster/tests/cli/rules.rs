@@ -181,3 +181,89 @@ fn a_deadline_passes_in_a_silent_topic_but_not_because_no_runner_was_running() {
         local.fail(&run, "").contains("line 2: rule unpaid: it was `expect by key, in one task`")
     );
 }
+
+#[test]
+fn a_runner_whose_file_has_other_tasks_waits_until_the_earlier_runner_has_stopped() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    for topic in ["in -p 4", "between -p 1", "out -p 1"] {
+        local.succeed(&words(&format!("topic create {topic}")), "");
+    }
+    let count = |topic| local.succeed(&["read", topic], "").lines().count();
+    let append = |range: std::ops::Range<u32>| {
+        let lines = String::from_iter(range.map(|number| format!("{number}:1\n")));
+        local.succeed(&words("append in -K :"), lines);
+    };
+    let route = "name = 'r'\n[rules.route]\nfrom = 'in'\nto = 'between'\n";
+    fs::write(&file, route).unwrap();
+    let earlier = start(&local, &file);
+    append(0..20);
+    until(|| count("between") >= 20);
+
+    // A rule with a state after it makes the route one task.
+    let once = "[rules.once]\nfrom = 'between'\nto = 'out'\nonce_per = '1h'\nlateness = '1h'\n";
+    fs::write(&file, format!("{route}{once}")).unwrap();
+    let _later = start(&local, &file);
+    sleep(Duration::from_secs(2));
+    append(20..40);
+    until(|| count("between") >= 40);
+    let group = &events(&local.succeed(&words("group describe r -o json"), ""))[0];
+    assert_eq!(group["members"].as_array().unwrap().len(), 1);
+    drop(earlier);
+    until(|| count("out") >= 40);
+    assert_eq!((count("between"), count("out")), (40, 40));
+}
+
+#[test]
+fn an_event_from_a_wrong_clock_makes_no_other_late_after_a_lag() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    let rule = "name = 'c'\n[rules.count]\nfrom = 'in'\nto = 'out'\nwindow = '1s'\n\
+                lateness = '1s'\nfold = 'n += 1'\ndata = 'state.n'";
+    fs::write(&file, rule).unwrap();
+    for topic in ["in", "out"] {
+        local.succeed(&["topic", "create", topic], "");
+    }
+    let time = quipu_event::rfc3339(quipu_client::Clock::system().now_ms() + HOUR_MS / 2);
+    let ahead = json!({"specversion": "1.0", "id": "1", "source": "/", "type": "t", "time": time});
+    for _ in 0..2 {
+        local.succeed(&words("append in --key good"), "1");
+        local.succeed(&words("append in --cloudevents --key wrong"), ahead.to_string());
+    }
+    sleep(Duration::from_secs(3));
+    let played = local.succeed(&["run", file.to_str().unwrap(), "--dry-run"], "");
+    assert!(played.contains(" good ") && !played.contains("late"), "{played}");
+
+    let _runner = start(&local, &file);
+    let counts = || events(&local.succeed(&["read", "out", "-f", "%s\n"], ""));
+    until(|| counts().iter().filter_map(Value::as_u64).sum::<u64>() == 2);
+    assert_eq!(local.succeed(&["read", "c.rejected"], ""), "");
+}
+
+#[test]
+fn a_state_machine_waits_its_lateness_for_an_earlier_event_of_another_topic() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    let rule = "name = 's'\n[rules.order]\nfrom = ['paid', 'shipped']\nto = 'out'\n\
+                lateness = '8s'\nfirst = 'paid'\nstates = { paid = ['shipped'], shipped = [] }";
+    fs::write(&file, rule).unwrap();
+    for topic in ["paid", "shipped", "out"] {
+        local.succeed(&["topic", "create", topic], "");
+    }
+    let _runner = start(&local, &file);
+    until(|| local.run(&words("group describe s.order"), "").status.success());
+    let now_ms = quipu_client::Clock::system().now_ms();
+    let append = |kind, key, time_ms| {
+        let time = quipu_event::rfc3339(time_ms);
+        let event =
+            json!({"specversion": "1.0", "id": key, "source": "/", "type": kind, "time": time});
+        local.succeed(&["append", kind, "--cloudevents", "--key", key], event.to_string());
+    };
+    append("shipped", "good", now_ms);
+    append("shipped", "unpaid", now_ms);
+    sleep(Duration::from_secs(1));
+    append("paid", "good", now_ms - 30);
+    let violations = || local.succeed(&words("read out -f %k,"), "");
+    until(|| !violations().is_empty());
+    assert_eq!(violations(), "unpaid,");
+}

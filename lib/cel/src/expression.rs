@@ -37,6 +37,18 @@ impl Expression {
         Program::new(text, has_state).map(Expression)
     }
 
+    /// Whether it uses nothing but `state`, `key` and `time`.
+    #[must_use]
+    pub fn is_of_state(&self) -> bool {
+        fn is_known(input: &Input) -> bool {
+            match input {
+                Input::Has(inner) => is_known(inner),
+                other => matches!(other, Input::State(_) | Input::Key | Input::Time),
+            }
+        }
+        self.0.inputs.iter().all(is_known)
+    }
+
     /// # Errors
     /// If a field is missing or can't be read, a function fails, or the value is no JSON.
     pub fn evaluate(&self, event: &Event<'_>, state: &Json) -> Result<Json, EvaluationError> {

@@ -5,14 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::{AtomicAppend, Client, ProduceRecord, ReadKeyOptions};
+use quipu_client::{
+    AtomicAppend, Client, Code, ErrorCode, GroupError, ProduceRecord, ReadKeyOptions,
+};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::engine::Progress;
 use crate::engine::output::json_bytes;
 use crate::error::RunError;
-use crate::rule::Rule;
+use crate::rule::{Rule, Rules};
 
 /// A key of the topic, and the version at which it was last read or written.
 pub(crate) struct Versioned {
@@ -26,6 +28,9 @@ pub(crate) struct Versioned {
 pub(crate) struct Registration {
     pub(crate) shape: String,
     pub(crate) started_ms: i64,
+    /// Unlike the rest, this can change for a rule without a state.
+    #[serde(default)]
+    pub(crate) partitioned: bool,
 }
 
 /// How far a task is. Its key is `RULE/NUMBER`.
@@ -78,25 +83,39 @@ impl Registration {
     /// Registers a new rule, or checks that a known one has kept its shape.
     pub(crate) async fn of(
         client: &Client,
-        topic: String,
+        rules: &Rules,
         rule: &Rule,
         now_ms: i64,
     ) -> Result<Registration, RunError> {
-        let shape = rule.shape();
-        match Versioned::read::<Registration>(client, topic, rule.name.clone()).await? {
-            (_, Some(known)) if known.shape == shape => Ok(known),
-            (_, Some(Registration { shape: old, .. })) => Err(rule
-                .error(format!(
+        let (shape, partitioned) = (rule.shape(), rule.is_partitioned());
+        let (mut key, known) =
+            Versioned::read::<Registration>(client, rules.tasks_topic(), rule.name.clone()).await?;
+        let started_ms = match known {
+            Some(Registration { shape: old, .. }) if old != shape => {
+                let cause = format!(
                     "it was `{old}` and is `{shape}` now, which its state does not fit; give it \
                      a new name, and perhaps `start = \"latest\"`"
-                ))
-                .into()),
-            (mut key, None) => {
-                let new = Registration { shape, started_ms: now_ms };
-                key.write(client, &new, AtomicAppend::new()).await?;
-                Ok(new)
+                );
+                return Err(rule.error(cause).into());
             }
-        }
+            Some(known) if known.partitioned == partitioned => return Ok(known),
+            // The old tasks have other checkpoints, so the new ones would not fence them.
+            Some(_) if has_runners(client, rules).await? => {
+                return Err(RunError::EarlierRunners { rule: rule.name.clone() });
+            }
+            Some(known) => known.started_ms,
+            None => now_ms,
+        };
+        let new = Registration { shape, started_ms, partitioned };
+        key.write(client, &new, AtomicAppend::new()).await?;
+        Ok(new)
+    }
+}
+
+async fn has_runners(client: &Client, rules: &Rules) -> Result<bool, GroupError> {
+    match Box::pin(client.groups().describe_members(&rules.name)).await {
+        Err(error) if error.code() == Code::Server(ErrorCode::UnknownGroup) => Ok(false),
+        described => Ok(!described?.members.is_empty()),
     }
 }
 

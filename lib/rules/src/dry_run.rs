@@ -9,7 +9,7 @@ use quipu_event::Attribute;
 use crate::engine::output::Input;
 use crate::engine::{Counts, Engine, Limits, Progress, checked_time};
 use crate::error::RunError;
-use crate::inputs::Inputs;
+use crate::inputs::{Inputs, Order};
 use crate::rule::{Kind, Rules};
 
 /// One event may lead to this many outputs; more are taken for rules that feed each other for ever.
@@ -52,16 +52,25 @@ impl<'a> DryRun<'a> {
     /// # Errors
     /// If rules feed each other without an end.
     pub fn play(&mut self, record: &ConsumedRecord, reader: &EventReader) -> Result<(), RunError> {
+        self.play_at(record, reader, checked_time(&reader.event(record), self.now_ms))
+    }
+
+    fn play_at(
+        &mut self,
+        record: &ConsumedRecord,
+        reader: &EventReader,
+        reached_ms: Option<i64>,
+    ) -> Result<(), RunError> {
         let event = reader.event(record);
         let source = event.attribute(Attribute::Source);
         if self.rules.rules.iter().any(|rule| source.as_deref() == Some(rule.source.as_bytes())) {
             return Ok(());
         }
-        let time_ms = checked_time(&event, self.now_ms);
-        if let Some(time_ms) = time_ms {
-            self.fire_until(time_ms.min(self.now_ms))?;
+        let reached_ms = reached_ms.map(|it| it.min(self.now_ms));
+        if let Some(time_ms) = reached_ms {
+            self.fire_until(time_ms)?;
         }
-        self.offer(record, reader);
+        self.offer(record, reader, reached_ms);
         self.pass_outputs_on()
     }
 
@@ -104,16 +113,14 @@ impl<'a> DryRun<'a> {
         }
     }
 
-    fn offer(&mut self, record: &ConsumedRecord, reader: &EventReader) {
+    fn offer(&mut self, record: &ConsumedRecord, reader: &EventReader, reached_ms: Option<i64>) {
         for engine in self.engines.iter_mut().filter(|it| it.rule.from.contains(&record.topic)) {
             // Each rule gets its own, since an event remembers what could not be read.
             let time_ms = checked_time(&reader.event(record), self.now_ms);
-            if let Some(time_ms) = time_ms {
-                engine.advance(time_ms, self.now_ms);
-            }
+            engine.advance(reached_ms);
             while engine.fire_next(i64::MIN) {}
             engine.apply(Input { topic: &record.topic, event: &reader.event(record) }, time_ms);
-            drop(engine.store.take_changes());
+            engine.store.take_changes(|_, _| {});
         }
     }
 
@@ -134,7 +141,9 @@ impl<'a> DryRun<'a> {
                 headers: output.headers,
                 leader_epoch: 0,
             };
-            self.offer(&record, &EventReader::default());
+            // An output is never ahead of the event or timer that it stems from.
+            let reached_ms = self.engines.iter().filter_map(|it| it.progress.time_ms).max();
+            self.offer(&record, &EventReader::default(), reached_ms.min(Some(record.timestamp_ms)));
             self.outputs.push(record);
         }
         let busiest = self.engines.iter().max_by_key(|engine| engine.progress.counts.emitted);
@@ -161,7 +170,16 @@ impl History {
                 ends.push(offsets.high_watermark);
             }
         }
-        Ok(History { inputs: Inputs::new(client.clone(), starts, true), ends })
+        let merged = rules.rules.iter().filter(|rule| rule.is_merged());
+        let lateness_ms = merged.map(|rule| rule.lateness_ms).min().unwrap_or(0);
+        Ok(History {
+            inputs: Inputs::new(
+                client.clone(),
+                starts,
+                Order::ByTime { lateness_ms, waits: false },
+            ),
+            ends,
+        })
     }
 
     /// Plays some more events. Returns `false` after the last.
@@ -172,7 +190,7 @@ impl History {
         self.inputs.fetch(Duration::from_millis(10), run.now_ms).await?;
         while let Some((at, next)) = self.inputs.peek() {
             if next.record.offset < self.ends[at] {
-                run.play(&next.record, &next.reader)?;
+                run.play_at(&next.record, &next.reader, next.reached_ms)?;
             }
             self.inputs.pop(at);
         }

@@ -28,13 +28,15 @@ pub enum RunError {
     },
     #[error("topic {topic} has a record at offset {offset} that no runner of this release wrote")]
     Foreign { topic: String, offset: u64 },
+    #[error("this file gives rule {rule} other tasks, so the earlier runners must stop first")]
+    EarlierRunners { rule: String },
     #[error("rule {rule}")]
     Rule { rule: String, source: Box<RunError> },
 }
 
 impl RunError {
     pub(crate) fn may_pass(&self) -> bool {
-        matches!(self, RunError::Cluster { may_pass: true, .. })
+        matches!(self, RunError::Cluster { may_pass: true, .. } | RunError::EarlierRunners { .. })
     }
 }
 
@@ -42,8 +44,6 @@ fn may_pass(code: Code, outcome: Outcome, retriable: bool) -> bool {
     match code {
         // Another runner, or an operator, has changed a task.
         Code::Server(ErrorCode::KeyVersionConflict | ErrorCode::OffsetRegression) => true,
-        // A node has started with an empty directory.
-        Code::Server(ErrorCode::NotInitialized) => true,
         Code::Server(ErrorCode::GroupInstanceFenced) => false,
         _ => retriable || outcome == Outcome::Unknown,
     }

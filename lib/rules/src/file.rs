@@ -84,23 +84,25 @@ impl<'a> Table<'a> {
         let filter = self.get("where", Self::filter)?;
         let start = self.get("start", |table, it| table.word(it, &["earliest", "latest"]))?;
         let kind = self.kind(kinds.first().copied())?;
-        let (mut by, mut lateness_ms) = (By::Key, 0);
-        if !matches!(kind, Kind::Route | Kind::Webhook(_)) {
-            by = self.get("by", Self::by)?.unwrap_or(By::Key);
-        }
-        match kind {
-            Kind::Window { .. } => lateness_ms = self.need("lateness", Self::duration_ms)?,
-            Kind::OncePer { .. } | Kind::Match { .. } | Kind::Expect { .. } => {
-                lateness_ms =
-                    self.get("lateness", Self::duration_ms)?.unwrap_or(LATENESS_MS_DEFAULT);
+        let (by, lateness_ms) = match kind {
+            Kind::Route | Kind::Webhook(_) => (None, Some(0)),
+            Kind::Window { .. } => {
+                (self.get("by", Self::by)?, Some(self.need("lateness", Self::duration_ms)?))
             }
-            _ => {}
-        }
+            _ => (self.get("by", Self::by)?, self.get("lateness", Self::duration_ms)?),
+        };
         let has_state = matches!(
             kind,
             Kind::Window { .. } | Kind::Threshold { .. } | Kind::Match { .. } | Kind::States(_)
         );
-        let expression = |table: &Self, it| table.cel(it, |text| Expression::new(text, has_state));
+        let expression = |table: &Self, value| {
+            let expression = table.cel(value, |text| Expression::new(text, has_state))?;
+            if matches!(kind, Kind::Window { .. }) && !expression.is_of_state() {
+                let cause = "a window has only `state`, `key` and `time`; keep the rest in `fold`";
+                return Err(table.fault(value, cause));
+            }
+            Ok(expression)
+        };
         let event_type = self.get("type", Self::string)?.map(str::to_owned);
         let (key, data) = (self.get("key", expression)?, self.get("data", expression)?);
         let (to, late, errors) = match &kind {
@@ -121,8 +123,8 @@ impl<'a> Table<'a> {
             from,
             starts_at_latest: start == Some("latest"),
             filter,
-            by,
-            lateness_ms,
+            by: by.unwrap_or(By::Key),
+            lateness_ms: lateness_ms.unwrap_or(LATENESS_MS_DEFAULT),
             kind,
             output: Output { to, event_type, key, data },
             late_topic: topic(late),
@@ -221,6 +223,7 @@ impl<'a> Table<'a> {
         Ok(Webhook {
             url,
             secret_variable: self.need("secret_env", Self::string)?.to_owned(),
+            authorization_variable: self.get("authorization_env", Self::string)?.map(Into::into),
             calls_per_second,
             timeout: self.get("timeout", duration)?.unwrap_or(Duration::from_secs(15)),
             handler,
@@ -245,7 +248,12 @@ impl<'a> Table<'a> {
         key: &'static str,
         read: impl FnOnce(&Self, Value<'a>) -> Result<T, FileError>,
     ) -> Result<T, FileError> {
-        self.get(key, read)?.ok_or_else(|| fault(self.text, self.at, format!("it needs `{key}`")))
+        self.get(key, read)?.ok_or_else(|| {
+            match self.rest.iter().find(|(other, _)| strsim::osa_distance(other, key) == 1) {
+                Some((other, value)) => self.fault(value, format!("write `{key}`, not `{other}`")),
+                None => fault(self.text, self.at, format!("it needs `{key}`")),
+            }
+        })
     }
 
     fn finish(&self) -> Result<(), FileError> {
@@ -372,6 +380,11 @@ mod tests {
             ("once_per = 5", "line 5: rule a: expected a time such as \"500ms\""),
             ("once_per = '0s'", "line 5: rule a: expected at least 1 ms, not '0s'"),
             ("window = '1h'\nfold = 'n += 1'", "line 2: rule a: it needs `lateness`"),
+            ("window = '1h'\nfodl = 'n += 1'", "line 6: rule a: write `fold`, not `fodl`"),
+            (
+                "window = '1h'\nlateness = '1s'\nfold = 'n += 1'\ndata = 'data.n'",
+                "line 8: rule a: a window has only `state`",
+            ),
             ("when = 'true'\nfold = '''\nn += 1\nm = (\n'''", "line 8: rule a: it ends too early"),
             ("window = '1h'\nexpect = 'true'", "line 6: rule a: `window` and `expect` need a rule"),
             ("match = { a = 'true' }", "line 5: rule a: `match` names at least two conditions"),

@@ -9,33 +9,42 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use quipu_client::{
-    Client, ConsumedRecord, EventReader, FetchOptions, GroupOffset, Position, ReadError,
-};
-use tokio::time::sleep;
+use quipu_client::{Client, ConsumedRecord, EventReader, FetchOptions, GroupOffset, ReadError};
+use tokio::time::{Instant, sleep};
 
+use crate::append_time::{Span, last_append_ms, limit_times};
 use crate::engine::checked_time;
+use crate::rule::{Kind, Rule};
 
 /// What one round fetches from all partitions together, and the limits for each.
 const ROUND_BYTES: usize = 16 << 20;
-const FETCH_BYTES: std::ops::RangeInclusive<usize> = 32 << 10..=1 << 20;
+const FETCH_BYTES: std::ops::RangeInclusive<usize> = 32 << 10..=512 << 10;
 const FETCHES_AT_ONCE: usize = 64;
 /// A reader that has caught up pauses for this time, so that it fetches several events at once.
 const LINGER: Duration = Duration::from_millis(5);
 
-/// How exactly the time of the last append is searched.
-const APPEND_TIME_STEP_MS: i64 = 250;
+/// An event that is fetched this soon after its partition's end was read counts as appended now.
+pub(crate) const LIVE_MS_MAX: i64 = 1_000;
 
 pub(crate) struct Inputs {
     client: Client,
     partitions: Vec<Partition>,
-    /// Whether the order across partitions matters. If not, no event's time is read.
-    is_merged: bool,
+    order: Order,
     round: u64,
     /// Whether the last round has got an event.
     has_fetched: bool,
     /// Offsets that retention had deleted, until the caller takes the count.
     pub(crate) missed_count: u64,
+}
+
+/// The order of events across partitions.
+#[derive(Clone, Copy)]
+pub(crate) enum Order {
+    /// No event's time is read.
+    Any,
+    /// If it `waits`, an event is held until its lateness has passed on the clock, unless each
+    /// partition has a later one.
+    ByTime { lateness_ms: i64, waits: bool },
 }
 
 struct Partition {
@@ -45,20 +54,41 @@ struct Partition {
     next_offset: u64,
     queue: VecDeque<Queued>,
     queued_bytes: usize,
-    /// The last round that read it to its end.
+    /// The last round that read it to its end, and when that began.
     ended_in: u64,
+    ended_ms: i64,
+}
+
+struct Round<'a> {
+    client: &'a Client,
+    options: FetchOptions,
+    number: u64,
+    began_ms: i64,
+    order: Order,
 }
 
 pub(crate) struct Queued {
     pub(crate) record: ConsumedRecord,
     pub(crate) reader: Arc<EventReader>,
-    /// Its [`checked_time`]. An event without one goes first.
+    /// Its [`checked_time`].
     pub(crate) time_ms: Option<i64>,
+    /// The time that a rule reaches with it: that, or its append's if that is earlier. Events are
+    /// merged by this, and one without it goes first.
+    pub(crate) reached_ms: Option<i64>,
     round: u64,
 }
 
+impl Order {
+    pub(crate) fn of(rule: &Rule) -> Order {
+        // The other kinds have timers that wait, and the order does not change their results.
+        let waits = matches!(rule.kind, Kind::States(_) | Kind::Threshold { .. });
+        let by_time = Order::ByTime { lateness_ms: rule.lateness_ms, waits };
+        if rule.is_merged() { by_time } else { Order::Any }
+    }
+}
+
 impl Inputs {
-    pub(crate) fn new(client: Client, starts: Vec<GroupOffset>, is_merged: bool) -> Inputs {
+    pub(crate) fn new(client: Client, starts: Vec<GroupOffset>, order: Order) -> Inputs {
         let partition = |start: GroupOffset| Partition {
             topic: start.topic,
             number: start.partition,
@@ -66,9 +96,10 @@ impl Inputs {
             queue: VecDeque::new(),
             queued_bytes: 0,
             ended_in: 0,
+            ended_ms: i64::MIN,
         };
         let partitions = starts.into_iter().map(partition).collect();
-        Inputs { client, partitions, is_merged, round: 0, has_fetched: true, missed_count: 0 }
+        Inputs { client, partitions, order, round: 0, has_fetched: true, missed_count: 0 }
     }
 
     /// Fetches from each partition that has little queued, and returns whether it has got an event.
@@ -88,9 +119,10 @@ impl Inputs {
         let max_wait = if self.has_fetched { Duration::ZERO } else { max_wait / turns };
         let max_bytes = bytes.try_into().expect("it is clamped");
         let options = FetchOptions { max_bytes, min_bytes: 1, max_wait, ..FetchOptions::default() };
-        let (client, round, now_ms) = (&self.client, self.round, self.is_merged.then_some(now_ms));
+        let Inputs { ref client, round, order, .. } = *self;
+        let this = &Round { client, options, number: round, began_ms: now_ms, order };
         let wanting = self.partitions.iter_mut().filter(|it| it.queued_bytes < bytes / 2);
-        let fetches = Vec::from_iter(wanting.map(|it| it.fetch(client, &options, round, now_ms)));
+        let fetches = Vec::from_iter(wanting.map(|it| it.fetch(this)));
         let missed: Vec<u64> =
             stream::iter(fetches).buffer_unordered(FETCHES_AT_ONCE).try_collect().await?;
         self.missed_count += missed.iter().sum::<u64>();
@@ -103,9 +135,11 @@ impl Inputs {
     pub(crate) fn peek(&self) -> Option<(usize, &Queued)> {
         let heads = self.partitions.iter().enumerate();
         let heads = heads.filter_map(|(at, partition)| Some((at, partition.queue.front()?)));
-        let (at, head) = heads.min_by_key(|(_, head)| head.time_ms)?;
-        let is_known = |other: &Partition| !other.queue.is_empty() || other.ended_in > head.round;
-        (!self.is_merged || self.partitions.iter().all(is_known)).then_some((at, head))
+        let (at, head) = heads.min_by_key(|(_, head)| head.reached_ms)?;
+        let Order::ByTime { lateness_ms, waits } = self.order else { return Some((at, head)) };
+        let until_ms = head.reached_ms.filter(|_| waits).map_or(i64::MIN, |it| it + lateness_ms);
+        let has_ended = |it: &Partition| it.ended_in > head.round && it.ended_ms >= until_ms;
+        self.partitions.iter().all(|it| !it.queue.is_empty() || has_ended(it)).then_some((at, head))
     }
 
     /// Drops the event that [`Inputs::peek`] has returned.
@@ -131,45 +165,21 @@ impl Inputs {
     }
 
     /// Searches when the last event that was fetched was appended, at `before_ms` at the latest.
-    /// Records don't carry that time, but a partition can be asked for its first one after a time.
     pub(crate) async fn last_append_ms(&self, before_ms: i64) -> Result<i64, ReadError> {
-        let (mut earliest_ms, mut latest_ms) = (None, before_ms);
-        let mut step_ms = APPEND_TIME_STEP_MS;
-        while latest_ms - earliest_ms.unwrap_or(0) > APPEND_TIME_STEP_MS {
-            let guess_ms =
-                earliest_ms.map_or((latest_ms - step_ms).max(0), |it| latest_ms.midpoint(it));
-            step_ms = step_ms.saturating_mul(8);
-            match self.has_append_since(guess_ms).await? {
-                true => earliest_ms = Some(guess_ms),
-                // Retention has left no record to ask for.
-                false if guess_ms == 0 => return Ok(before_ms),
-                false => latest_ms = guess_ms,
-            }
-        }
-        Ok(latest_ms)
-    }
-
-    async fn has_append_since(&self, time_ms: i64) -> Result<bool, ReadError> {
-        for it in &self.partitions {
-            let since = Position::EntryTime(time_ms.unsigned_abs());
-            if self.client.list_offsets(&it.topic, it.number, since).await?.offset < it.next_offset
-            {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        let spans = Vec::from_iter(self.partitions.iter().map(Partition::span));
+        last_append_ms(&self.client, &spans, before_ms).await
     }
 }
 
 impl Partition {
-    /// Returns how many offsets retention had deleted. Times are read only with a `now_ms`.
-    async fn fetch(
-        &mut self,
-        client: &Client,
-        options: &FetchOptions,
-        round: u64,
-        now_ms: Option<i64>,
-    ) -> Result<u64, ReadError> {
+    /// Returns how many offsets retention had deleted.
+    async fn fetch(&mut self, round: &Round<'_>) -> Result<u64, ReadError> {
+        let Round { client, ref options, began_ms, order, .. } = *round;
+        let lateness_ms = match order {
+            Order::Any => None,
+            Order::ByTime { lateness_ms, .. } => Some(lateness_ms),
+        };
+        let began_at = Instant::now();
         let fetch = client.fetch(&self.topic, self.number, self.next_offset, options.clone());
         let fetched = match Box::pin(fetch).await {
             Err(ReadError::OffsetOutOfRange { log_start_offset, .. })
@@ -181,16 +191,30 @@ impl Partition {
             }
             fetched => fetched?,
         };
+        let now_ms = began_ms + began_at.elapsed().as_millis().try_into().unwrap_or(0);
         let reader = Arc::new(Box::pin(client.event_reader(&self.topic, &fetched.records)).await?);
+        let mut new = Vec::with_capacity(fetched.records.len());
         for record in fetched.records {
-            let time_ms = now_ms.and_then(|now_ms| checked_time(&reader.event(&record), now_ms));
+            let time_ms = lateness_ms.and_then(|_| checked_time(&reader.event(&record), now_ms));
+            let (reader, reached_ms) = (reader.clone(), time_ms.map(|it| it.min(now_ms)));
             self.queued_bytes += record.view().size_bytes();
-            self.queue.push_back(Queued { record, reader: reader.clone(), time_ms, round });
+            new.push(Queued { record, reader, time_ms, reached_ms, round: round.number });
         }
         self.next_offset = fetched.next_offset;
+        if let Some(lateness_ms) = lateness_ms.filter(|_| self.ended_ms < now_ms - LIVE_MS_MAX) {
+            let times =
+                new.iter_mut().filter_map(|it| Some((it.record.offset, it.reached_ms.as_mut()?)));
+            Box::pin(limit_times(client, self.span(), times.collect(), lateness_ms, now_ms))
+                .await?;
+        }
+        self.queue.extend(new);
         if fetched.next_offset >= fetched.high_watermark {
-            self.ended_in = round;
+            (self.ended_in, self.ended_ms) = (round.number, began_ms);
         }
         Ok(0)
+    }
+
+    fn span(&self) -> Span<'_> {
+        Span { topic: &self.topic, partition: self.number, end_offset: self.next_offset }
     }
 }

@@ -9,6 +9,7 @@
 //! - `runner` shares the tasks with the other runners, by the `topics` that it has described.
 //! - `dry_run` plays rules without a cluster, and `flow` draws them.
 
+mod append_time;
 mod checkpoint;
 mod dry_run;
 mod engine;

@@ -75,6 +75,8 @@ pub(crate) struct Webhook {
     pub(crate) url: reqwest::Url,
     /// The environment variable with the key that signs.
     pub(crate) secret_variable: String,
+    /// The one with the value of the header `Authorization`.
+    pub(crate) authorization_variable: Option<String>,
     pub(crate) calls_per_second: Option<u32>,
     pub(crate) timeout: Duration,
     pub(crate) handler: HandlerConfig,

@@ -8,7 +8,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quipu_batch::{Header, names};
 use quipu_client::{
     AtomicAppend, FetchOptions, GroupError, GroupOffset, Position, ProduceRecord, TopicPartition,
@@ -21,7 +20,7 @@ use crate::engine::Engine;
 use crate::engine::output::{Input, size_bytes};
 use crate::engine::store::{Entry, NEVER};
 use crate::error::RunError;
-use crate::inputs::Inputs;
+use crate::inputs::{Inputs, LIVE_MS_MAX, Order};
 use crate::rule::Rule;
 use crate::runner::Context;
 use crate::topics::slot;
@@ -30,8 +29,6 @@ use crate::topics::slot;
 const COMMIT_EVERY: Duration = Duration::from_millis(100);
 /// How long a round waits for events. It waits for all partitions, so this bounds the latency.
 const IDLE_WAIT: Duration = Duration::from_millis(250);
-/// An event that is fetched this soon after the task was at the end counts as appended just now.
-const LIVE_MS_MAX: i64 = 1_000;
 const UPSTREAM_POLL: Duration = Duration::from_millis(50);
 const STATE_BYTES_FULL: usize = 4 << 20;
 /// An atomic append has at most 64 partitions. Two are the task's own, a step may add two, and
@@ -87,7 +84,10 @@ impl Task<'_> {
                 fetched_ms = context.now_ms();
                 appended_ms = (fetched_ms - LIVE_MS_MAX < ended_ms).then_some(fetched_ms);
             }
-            task.engine.progress.counts.missed += std::mem::take(&mut inputs.missed_count);
+            if let missed @ 1.. = std::mem::take(&mut inputs.missed_count) {
+                task.engine.progress.counts.missed += missed;
+                context.warn(rule, &format!("{missed} offsets were deleted before it read them"));
+            }
             task.apply_all(&mut inputs).await?;
             if inputs.is_at_end() {
                 ended_ms = began_ms;
@@ -151,7 +151,7 @@ impl Task<'_> {
                 context.warn(rule, &format!("its topic has the state of {found} keys, not {had}"));
             }
         }
-        Ok((task, Inputs::new(client.clone(), starts, rule.is_merged())))
+        Ok((task, Inputs::new(client.clone(), starts, Order::of(rule))))
     }
 
     async fn restore(&mut self) -> Result<(), RunError> {
@@ -177,11 +177,8 @@ impl Task<'_> {
     }
 
     async fn apply_all(&mut self, inputs: &mut Inputs) -> Result<(), RunError> {
-        let now_ms = self.context.now_ms();
         while let Some((at, next)) = inputs.peek() {
-            if let Some(time_ms) = next.time_ms {
-                self.engine.advance(time_ms, now_ms);
-            }
+            self.engine.advance(next.reached_ms);
             if !self.engine.fire_next(i64::MIN) {
                 let event = next.reader.event(&next.record);
                 self.engine.apply(Input { topic: &next.record.topic, event: &event }, next.time_ms);
@@ -239,22 +236,23 @@ impl Task<'_> {
             // An append of nothing is refused.
             drop(client.append_atomic(std::mem::take(&mut append)).await);
         }
-        let topic = rules.state_topic();
-        for (key, entry) in self.engine.store.take_changes() {
+        let (topic, mut changes) = (rules.state_topic(), Vec::new());
+        self.engine.store.take_changes(|key, entry| {
             #[cfg(quipu_zoo)]
             if entry.is_none() && is_planted("rule-state-stays") {
-                continue;
+                return;
             }
-            let due_ms = entry.map(|entry| entry.due_ms).filter(|due_ms| *due_ms != NEVER);
-            append = append.record(ProduceRecord {
+            let due_ms = entry.as_ref().map(|entry| entry.due_ms).filter(|due_ms| *due_ms != NEVER);
+            changes.push(ProduceRecord {
                 topic: topic.clone(),
                 partition: Some(self.slot),
-                key: Some([self.key.as_bytes(), b"/", &key].concat().into()),
-                value: entry.map(|entry| Bytes::copy_from_slice(&entry.value)),
+                key: Some([self.key.as_bytes(), b"/", key].concat().into()),
+                value: entry.map(|entry| entry.value.into_owned().into()),
                 headers: Vec::from_iter(due_ms.map(|it| Header::new(DUE, it.to_string()))),
                 timestamp_ms: None,
             });
-        }
+        });
+        append = changes.into_iter().fold(append, AtomicAppend::record);
         if !moved.is_empty() {
             append = append.commit(&rule.group, None, moved);
         }

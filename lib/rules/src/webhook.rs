@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quipu_client::{ConsumedRecord, GroupConfig, HandlerError, Position, ResetPolicy};
 use quipu_query::cloudevents::line_of_record;
 use reqwest::StatusCode;
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
+use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use ring::hmac;
 use tokio::time::{Instant, sleep_until};
 use xxhash_rust::xxh3::xxh3_128;
@@ -21,8 +21,12 @@ use crate::error::RunError;
 use crate::rule::{Kind, Rule, Webhook};
 use crate::runner::Context;
 
-/// The circuit opens when this many different events have failed, and none has succeeded between.
+/// The circuit opens when this many events have failed for the first time, and none has succeeded
+/// between. So events that fail while others succeed use up their attempts.
 const FAILURES_TO_OPEN: usize = 5;
+const FAILED_REMEMBERED_MAX: usize = 100_000;
+/// An event that has failed leaves the test of an open circuit to the others for this long.
+const TEST_PRECEDENCE: Duration = Duration::from_millis(1_500);
 /// While it is open, one call tests the service after each pause, which doubles.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
@@ -42,10 +46,11 @@ pub(crate) struct Caller {
 struct Gate {
     /// The earliest time of the next call, by the rate.
     next_call: Instant,
-    /// The events that have failed since the last success.
+    /// The events whose last call has failed, and how many have joined them since the last success.
     failed: BTreeSet<u128>,
+    failure_count: usize,
     /// No call is made before this time.
-    closed_until: Instant,
+    paused_until: Instant,
     pause: Duration,
 }
 
@@ -59,9 +64,15 @@ struct Failure {
 
 impl Caller {
     pub(crate) fn new(webhook: &Webhook) -> Result<Caller, String> {
-        let variable = &webhook.secret_variable;
-        let secret = std::env::var(variable)
-            .map_err(|_| format!("the environment has no {variable}, its secret"))?;
+        let read = |variable: &String| {
+            std::env::var(variable).map_err(|_| format!("the environment has no {variable}"))
+        };
+        let mut headers = HeaderMap::new();
+        if let Some(variable) = &webhook.authorization_variable {
+            let value = read(variable)?.trim().parse();
+            headers.insert(AUTHORIZATION, value.map_err(|_| format!("{variable} is no header"))?);
+        }
+        let (variable, secret) = (&webhook.secret_variable, read(&webhook.secret_variable)?);
         let key = match secret.trim().strip_prefix("whsec_") {
             Some(encoded) => {
                 BASE64.decode(encoded).map_err(|_| format!("{variable} is not base64"))?
@@ -75,6 +86,7 @@ impl Caller {
         #[allow(deprecated, reason = "all cryptography is ring's")]
         drop(rustls::crypto::ring::default_provider().install_default());
         let http = reqwest::Client::builder()
+            .default_headers(headers)
             .timeout(webhook.timeout)
             .redirect(reqwest::redirect::Policy::none())
             .user_agent(concat!("quipu/", env!("CARGO_PKG_VERSION")));
@@ -123,13 +135,16 @@ impl Caller {
         let body = body(rule, Input { topic, event: &reader.event(&record) }, id);
         let Some(body) = body.map_err(HandlerError::permanent)? else { return Ok(()) };
 
-        let admitted = self.gate.lock().admit(Instant::now(), webhook);
+        let admitted = self.gate.lock().admit(Instant::now(), id, webhook);
         let (at, is_test) = admitted.map_err(HandlerError::postponed)?;
         if at > Instant::now() {
             sleep_until(at).await;
         }
         let called = self.call(webhook, id, body, context.now_ms() / 1_000).await;
         let is_open = self.gate.lock().note(Instant::now(), id, is_test, called.as_ref().err());
+        if is_test && !is_open {
+            (context.options.report)(&format!("rule {}: the service answers again", rule.name));
+        }
         let Err(failure) = called else { return Ok(()) };
         let state = if is_open { "; only one call at a time tests it now" } else { "" };
         context.warn(rule, &format!("{}: {}{state}", rule.output.to, failure.message));
@@ -161,7 +176,7 @@ impl Caller {
         let mut response = request.body(body).send().await.map_err(unanswered)?;
         let (status, mut answer) = (response.status(), Vec::new());
         let retry_after = response.headers().get(RETRY_AFTER);
-        let retry_after = retry_after.and_then(|seconds| seconds.to_str().ok()?.parse().ok());
+        let retry_after = retry_after.and_then(|it| pause_of(it.to_str().ok()?, now_s));
         // Only an answer that was read to its end leaves the connection for the next call.
         while answer.len() < ANSWER_BYTES_MAX
             && let Ok(Some(chunk)) = response.chunk().await
@@ -172,26 +187,36 @@ impl Caller {
             return Ok(());
         }
         let message = format!("status {status} {}", String::from_utf8_lossy(&answer));
-        let (message, retry_after) =
-            (message.trim().to_owned(), retry_after.map(Duration::from_secs));
-        Err(Failure { message, status: Some(status), retry_after })
+        Err(Failure { message: message.trim().to_owned(), status: Some(status), retry_after })
     }
 }
 
 impl Gate {
     fn new(now: Instant) -> Gate {
-        Gate { next_call: now, failed: BTreeSet::new(), closed_until: now, pause: PAUSE_FIRST }
+        let failed = BTreeSet::new();
+        Gate { next_call: now, failed, failure_count: 0, paused_until: now, pause: PAUSE_FIRST }
+    }
+
+    fn is_open(&self) -> bool {
+        self.failure_count >= FAILURES_TO_OPEN
     }
 
     /// Returns when to call and whether that tests an open circuit, or how long to wait.
-    fn admit(&mut self, now: Instant, webhook: &Webhook) -> Result<(Instant, bool), Duration> {
-        if now < self.closed_until {
+    fn admit(
+        &mut self,
+        now: Instant,
+        id: u128,
+        webhook: &Webhook,
+    ) -> Result<(Instant, bool), Duration> {
+        let is_test = self.is_open();
+        let yields = is_test && self.failed.contains(&id);
+        let until = self.paused_until + if yields { TEST_PRECEDENCE } else { Duration::ZERO };
+        if now < until {
             // The test may succeed long before this time.
-            return Err((self.closed_until - now).min(PAUSE_FIRST));
+            return Err((until - now).min(PAUSE_FIRST));
         }
-        let is_test = self.failed.len() >= FAILURES_TO_OPEN;
         if is_test {
-            self.closed_until = now + webhook.timeout + PAUSE_FIRST;
+            self.paused_until = now + webhook.timeout + PAUSE_FIRST;
         }
         let at = self.next_call.max(now);
         if let Some(rate) = webhook.calls_per_second {
@@ -202,24 +227,27 @@ impl Gate {
 
     /// Takes a call's result. Returns whether the circuit is open.
     fn note(&mut self, now: Instant, id: u128, is_test: bool, failure: Option<&Failure>) -> bool {
-        let was_open = self.failed.len() >= FAILURES_TO_OPEN;
+        let was_open = self.is_open();
         let Some(failure) = failure.filter(|failure| !failure.is_refusal()) else {
             if was_open {
-                self.closed_until = now;
+                self.paused_until = now;
             }
-            (self.failed, self.pause) = (BTreeSet::new(), PAUSE_FIRST);
+            self.failed.remove(&id);
+            (self.failure_count, self.pause) = (0, PAUSE_FIRST);
             return false;
         };
-        self.failed.extend((!was_open).then_some(id));
-        let is_open = self.failed.len() >= FAILURES_TO_OPEN;
-        if is_open && (is_test || !was_open) {
-            self.closed_until = now + self.pause;
+        self.failure_count += usize::from(self.failed.insert(id));
+        if self.failed.len() > FAILED_REMEMBERED_MAX {
+            self.failed.pop_first();
+        }
+        if self.is_open() && (is_test || !was_open) {
+            self.paused_until = now + self.pause;
             self.pause = PAUSE_MAX.min(2 * self.pause);
         }
         if let Some(pause) = failure.retry_after {
-            self.closed_until = self.closed_until.max(now + pause.min(RETRY_AFTER_MAX));
+            self.paused_until = self.paused_until.max(now + pause.min(RETRY_AFTER_MAX));
         }
-        is_open
+        self.is_open()
     }
 }
 
@@ -242,11 +270,26 @@ fn body(rule: &Rule, input: Input<'_, '_>, id: u128) -> Result<Option<String>, S
     {
         return Ok(None);
     }
-    let output =
-        Draft::reshaped(rule, input)?.finish(rule, rule.output.event_type.as_ref(), id, "");
+    // A service sees only attributes, so they get the record's timestamp and key.
+    let mut draft = Draft::reshaped(rule, input)?;
+    if draft.record.header("ce_time").is_none() {
+        draft.set("ce_time", quipu_event::rfc3339(draft.record.timestamp_ms));
+    }
+    let is_text = |text: &str| !text.is_empty() && !text.contains(char::is_control);
+    if let Some(key) = draft.record.key.clone().filter(|it| str::from_utf8(it).is_ok_and(is_text)) {
+        draft.set("ce_partitionkey", key);
+    }
+    let output = draft.finish(rule, rule.output.event_type.as_ref(), id, "");
     let mut headers = output.headers;
     headers.retain(|header| quipu_query::cloudevents::is_reserved_header(&header.name));
     line_of_record(&headers, output.value.as_deref()).map(Some).map_err(|error| error.to_string())
+}
+
+/// Reads `Retry-After`: seconds, or a date.
+fn pause_of(text: &str, now_s: i64) -> Option<Duration> {
+    let until =
+        || Some(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?.as_second());
+    text.parse().ok().or_else(|| (until()? - now_s).try_into().ok()).map(Duration::from_secs)
 }
 
 fn signature(key: &hmac::Key, id: &str, now_s: i64, body: &str) -> String {
@@ -260,5 +303,54 @@ fn text(error: reqwest::Error) -> String {
     }
     let error = error.without_url();
     let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
-    causes.last().map(ToString::to_string).unwrap_or_default()
+    let cause = causes.last().map(ToString::to_string).unwrap_or_default();
+    match cause.contains("UnknownIssuer") {
+        true => format!("{cause}; SSL_CERT_FILE names a file with the authorities to trust"),
+        false => cause,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Rules;
+
+    fn with_webhook(test: impl FnOnce(&Webhook, Gate, Instant)) {
+        let text = "name = 'w'\n[rules.a]\nfrom = 't'\nwebhook = 'http://h'\nsecret_env = 'S'";
+        let (rules, now) = (Rules::parse(text).unwrap(), Instant::now());
+        let Kind::Webhook(webhook) = &rules.rules[0].kind else { panic!("it is a webhook") };
+        test(webhook, Gate::new(now), now);
+    }
+
+    fn failure(retry_after: Option<Duration>) -> Failure {
+        Failure { message: String::new(), status: Some(StatusCode::GATEWAY_TIMEOUT), retry_after }
+    }
+
+    #[test]
+    fn events_that_always_fail_neither_test_the_circuit_first_nor_open_it_again() {
+        with_webhook(|webhook, mut gate, now| {
+            let fail_all = |gate: &mut Gate, now| {
+                Vec::from_iter((0..6).map(|id| gate.note(now, id, false, Some(&failure(None)))))
+            };
+            assert_eq!(fail_all(&mut gate, now), [false, false, false, false, true, true]);
+            let now = now + PAUSE_FIRST;
+            assert_eq!(gate.admit(now, 5, webhook), Err(PAUSE_FIRST));
+            assert_eq!(gate.admit(now, 6, webhook), Ok((now, true)));
+            assert!(!gate.note(now, 6, true, None));
+            assert_eq!(fail_all(&mut gate, now), [false; 6]);
+        });
+    }
+
+    #[test]
+    fn retry_after_pauses_all_calls() {
+        for text in ["9", "Thu, 01 Jan 1970 00:00:10 GMT"] {
+            assert_eq!(pause_of(text, 1), Some(Duration::from_secs(9)));
+        }
+        with_webhook(|webhook, mut gate, now| {
+            let later = now + Duration::from_secs(9);
+            gate.note(now, 1, false, Some(&failure(Some(later - now))));
+            assert!(gate.admit(later - PAUSE_FIRST, 2, webhook).is_err());
+            assert_eq!(gate.admit(later, 2, webhook), Ok((later, false)));
+        });
+    }
 }

@@ -10,8 +10,10 @@ import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.KeyValue;
 import org.apache.kafka.streams.StreamsBuilder;
+import org.apache.kafka.streams.kstream.Grouped;
 import org.apache.kafka.streams.kstream.KStream;
 import org.apache.kafka.streams.kstream.Materialized;
+import org.apache.kafka.streams.kstream.Produced;
 import org.apache.kafka.streams.kstream.Suppressed;
 import org.apache.kafka.streams.kstream.TimeWindows;
 
@@ -39,13 +41,13 @@ public final class StreamsRules {
                     .retain("origin", "dest", "delay").toString())
                 .to(arguments[3]);
         } else {
-            events.groupByKey()
+            events.groupByKey(Grouped.with(Serdes.String(), Serdes.String()))
                 .windowedBy(TimeWindows.ofSizeAndGrace(Duration.ofMinutes(10), Duration.ofMinutes(1)))
                 .count(Materialized.as(Materialized.StoreType.IN_MEMORY))
                 .suppress(Suppressed.untilWindowCloses(Suppressed.BufferConfig.unbounded()))
                 .toStream()
                 .map((window, count) -> KeyValue.pair(window.key(), count.toString()))
-                .to(arguments[3]);
+                .to(arguments[3], Produced.with(Serdes.String(), Serdes.String()));
         }
         new KafkaStreams(builder.build(), settings).start();
     }

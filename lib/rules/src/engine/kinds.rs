@@ -44,7 +44,7 @@ struct Keyed<'a, 'e> {
 impl Engine {
     pub(super) fn step(&mut self, rule: &Rule, input: Input<'_, '_>, time_ms: Option<i64>) -> Step {
         let event = input.event;
-        let holds = |name, filter: &Filter| decide(name, filter, event).map(|it| it == Some(true));
+        let holds = |name, filter: &Filter| decide(name, filter, event);
         let mut keyed = |step: &dyn Fn(&mut Engine, Keyed<'_, '_>) -> Step| {
             let invalid = || match event.error() {
                 Some(error) => error.to_string(),
@@ -61,18 +61,28 @@ impl Engine {
             }
             Kind::Threshold { fold, when } => keyed(&|engine, it| engine.threshold(it, fold, when)),
             Kind::Match { parts, within_ms } => {
+                let mut is_undecided = false;
                 for (name, filter) in parts {
-                    if holds(name, filter)? {
-                        return keyed(&|engine, it| engine.part(it, name, parts, *within_ms));
+                    match holds(name, filter)? {
+                        Some(true) => {
+                            return keyed(&|engine, it| engine.part(it, name, parts, *within_ms));
+                        }
+                        decided => is_undecided |= decided.is_none(),
                     }
                 }
+                self.progress.counts.undecided += u64::from(is_undecided);
                 Ok(())
             }
             Kind::Expect { after, expect, within_ms } => {
                 match (holds("after", after)?, holds("expect", expect)?) {
-                    (false, false) => Ok(()),
-                    (false, true) => keyed(&Engine::meet),
-                    (true, meets) => keyed(&|engine, it| engine.open(it, *within_ms, meets)),
+                    (Some(true), meets) => {
+                        keyed(&|engine, it| engine.open(it, *within_ms, meets == Some(true)))
+                    }
+                    (_, Some(true)) => keyed(&Engine::meet),
+                    (opens, meets) => {
+                        self.progress.counts.undecided += u64::from(opens.and(meets).is_none());
+                        Ok(())
+                    }
                 }
             }
             Kind::States(machine) => {
@@ -153,7 +163,10 @@ impl Engine {
         let state = self.folded(state, fold, input.event)?;
         let is_true = match when.evaluate(input.event, &state) {
             Ok(Json::Bool(is_true)) => is_true,
-            Err(EvaluationError::Missing(_)) => false,
+            Err(EvaluationError::Missing(_)) => {
+                self.progress.counts.undecided += 1;
+                false
+            }
             Ok(other) => return Err(format!("`when` is {other}, not true or false").into()),
             Err(error) => return Err(format!("`when` fails: {error}").into()),
         };
@@ -199,11 +212,14 @@ impl Engine {
         let deadline_ms = time_ms + within_ms;
         let due_ms = deadline_ms + rule.lateness_ms + 1;
         self.check_open(due_ms)?;
-        let data = match &rule.output.data {
-            Some(data) => value_of("data", data, input.event, &Json::Null)?,
-            None => data_of(input.event)?,
+        let data = match (&rule.output.data, input.event.json_at(&[])) {
+            (Some(data), _) => raw(&value_of("data", data, input.event, &Json::Null)?),
+            // The text, so that no number is rounded.
+            (None, Some(text)) => {
+                serde_json::from_str(text).map_err(|it| format!("its data: {it}"))?
+            }
+            (None, None) => raw(&data_of(input.event)?),
         };
-        let data = serde_json::value::to_raw_value(&data).expect("its keys are text");
         let own_key = own_key(rule, input.event, &Json::Null)?;
         let open = entry(due_ms, &Expectation::Open(deadline_ms, own_key, data, Cause::of(input)))?;
         match self.get(key) {
@@ -295,13 +311,16 @@ impl Engine {
     }
 }
 
-fn entry(due_ms: i64, value: &impl Serialize) -> Result<Entry, String> {
+fn entry(due_ms: i64, value: &impl Serialize) -> Result<Entry<'static>, String> {
     let value = json_bytes(value);
     if value.len() > STATE_BYTES_MAX {
         return Err("the state of its key would have more than 1 MiB".to_owned());
     }
-    // A copy has the exact size; the allocator would not shrink the original.
-    Ok(Entry { due_ms, value: value.as_slice().into() })
+    Ok(Entry { due_ms, value: value.into() })
+}
+
+fn raw(value: &Json) -> Box<RawValue> {
+    serde_json::value::to_raw_value(value).expect("its keys are text")
 }
 
 /// An event's data, which a state may nest a few levels deeper and still be read.

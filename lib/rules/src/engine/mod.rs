@@ -74,7 +74,7 @@ pub struct Counts {
     pub emitted: u64,
     pub late: u64,
     pub errors: u64,
-    /// Events that it skipped because they lack a field that its `where` names.
+    /// Events that had no effect, or did not make `when` true, for lack of a field of a condition.
     pub undecided: u64,
     /// Matches that were incomplete when their time had passed.
     pub expired: u64,
@@ -100,10 +100,10 @@ impl Engine {
         Engine { rule, store, progress, outputs, last_error: None, applied, limits, id_seed }
     }
 
-    /// Moves the time to that of the next event, but not beyond the clock.
-    pub(crate) fn advance(&mut self, event_ms: i64, now_ms: i64) {
+    /// Moves the time to that of the next event, which the caller has limited to its append's.
+    pub(crate) fn advance(&mut self, event_ms: Option<i64>) {
         let Progress { event_time_ms, time_ms, .. } = &mut self.progress;
-        *event_time_ms = (*event_time_ms).max(Some(event_ms.min(now_ms)));
+        *event_time_ms = (*event_time_ms).max(event_ms);
         *time_ms = (*time_ms).max(*event_time_ms);
     }
 
@@ -112,7 +112,7 @@ impl Engine {
     pub(crate) fn fire_next(&mut self, until_ms: i64) -> bool {
         let until_ms = until_ms.max(self.time_ms());
         let timer = self.store.next_timer().filter(|(due_ms, _)| *due_ms <= until_ms);
-        let Some((due_ms, key)) = timer.cloned() else { return false };
+        let Some((due_ms, key)) = timer.map(|(ms, key)| (ms, key.to_vec())) else { return false };
         self.progress.time_ms = self.progress.time_ms.max(Some(due_ms));
         self.fire(&key);
         true

@@ -49,7 +49,10 @@ impl Cause {
     pub(crate) fn of(input: Input<'_, '_>) -> Cause {
         let links = input.event.links();
         let links = links.envelope();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        // The strict check is several times faster than the lossy one.
+        let text = |bytes: &[u8]| {
+            str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into(), Into::into)
+        };
         let correlation = links.correlation.filter(|it| Some(*it) != links.id).map(text);
         Cause(
             links.id.map_or_else(|| input.origin(), text),

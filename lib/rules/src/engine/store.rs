@@ -1,8 +1,15 @@
 //! The state of one task in memory: a value and perhaps a timer for each key, and what has changed
 //! since the last commit. Values are the JSON that the state topic has, which keeps them small.
+//!
+//! Each key has one allocation, in a slot; the indexes have only slot numbers. So a key takes about
+//! 80 bytes beside its own and its value's.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use hashbrown::HashTable;
+use slab::Slab;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The time of an entry without a timer.
 pub(crate) const NEVER: i64 = i64::MAX;
@@ -10,63 +17,62 @@ pub(crate) const NEVER: i64 = i64::MAX;
 /// What a record takes in a batch beside its key and value, generously.
 const RECORD_BYTES: usize = 300;
 
-type Key = Arc<[u8]>;
-
 #[derive(Default)]
 pub(crate) struct Store {
-    entries: BTreeMap<Key, Entry>,
-    timers: BTreeSet<(i64, Key)>,
-    changed: BTreeSet<Key>,
+    slots: Slab<Slot>,
+    by_key: HashTable<u32>,
+    timers: BTreeSet<(i64, u32)>,
+    changed: Vec<u32>,
     /// An upper bound of the size of the changed entries.
     changed_bytes: usize,
+    /// Slots of removed entries, which stay until their change is taken.
+    removed_count: usize,
 }
 
-pub(crate) struct Entry {
+pub(crate) struct Entry<'a> {
     pub(crate) due_ms: i64,
-    pub(crate) value: Box<[u8]>,
+    pub(crate) value: Cow<'a, [u8]>,
+}
+
+struct Slot {
+    key_and_value: Box<[u8]>,
+    key_bytes: u32,
+    due_ms: i64,
+    is_removed: bool,
+    is_changed: bool,
 }
 
 impl Store {
-    pub(crate) fn get(&self, key: &[u8]) -> Option<&Entry> {
-        self.entries.get(key)
+    pub(crate) fn get(&self, key: &[u8]) -> Option<Entry<'_>> {
+        self.slots[self.find(key)? as usize].entry()
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.entries.len()
+        self.slots.len() - self.removed_count
     }
 
     /// Sets or removes an entry, as a change to commit.
-    pub(crate) fn set(&mut self, key: &[u8], entry: Option<Entry>) {
-        let bytes = entry.as_ref().map_or(0, |entry| entry.value.len());
-        let (key, old) = self.restore(key, entry);
-        let key_bytes = key.len();
-        self.changed_bytes += match self.changed.insert(key) {
-            true => RECORD_BYTES + key_bytes + bytes,
-            false => bytes.saturating_sub(old.map_or(0, |old| old.value.len())),
-        };
-    }
-
-    /// Sets or removes an entry that is committed. Returns the shared key, and the old entry.
-    pub(crate) fn restore(&mut self, key: &[u8], entry: Option<Entry>) -> (Key, Option<Entry>) {
-        let (key, old_due_ms) = match self.entries.get_key_value(key) {
-            Some((key, old)) => (key.clone(), old.due_ms),
-            None => (key.into(), NEVER),
-        };
-        let due_ms = entry.as_ref().map_or(NEVER, |entry| entry.due_ms);
-        if due_ms != old_due_ms {
-            self.timers.remove(&(old_due_ms, key.clone()));
-            self.timers.extend((due_ms != NEVER).then(|| (due_ms, key.clone())));
+    pub(crate) fn set(&mut self, key: &[u8], entry: Option<Entry<'_>>) {
+        let (at, old_bytes) = self.write(key, entry);
+        let slot = &mut self.slots[at as usize];
+        let bytes = slot.key_and_value.len();
+        if std::mem::replace(&mut slot.is_changed, true) {
+            self.changed_bytes += bytes.saturating_sub(old_bytes);
+        } else {
+            self.changed_bytes += RECORD_BYTES + bytes;
+            self.changed.push(at);
         }
-        let old = match entry {
-            Some(entry) => self.entries.insert(key.clone(), entry),
-            None => self.entries.remove(&key),
-        };
-        (key, old)
     }
 
-    /// The earliest timer.
-    pub(crate) fn next_timer(&self) -> Option<&(i64, Key)> {
-        self.timers.first()
+    /// Sets or removes an entry that is committed. Call it only while nothing is changed.
+    pub(crate) fn restore(&mut self, key: &[u8], entry: Option<Entry<'_>>) {
+        let (at, _) = self.write(key, entry);
+        self.settle(at);
+    }
+
+    /// The time and key of the earliest timer.
+    pub(crate) fn next_timer(&self) -> Option<(i64, &[u8])> {
+        self.timers.first().map(|(due_ms, at)| (*due_ms, self.slots[*at as usize].key()))
     }
 
     pub(crate) fn last_timer_ms(&self) -> Option<i64> {
@@ -77,10 +83,109 @@ impl Store {
         self.changed_bytes
     }
 
-    /// Returns the entries that have changed since the last call; `None` for a removed one.
-    pub(crate) fn take_changes(&mut self) -> impl Iterator<Item = (Key, Option<&Entry>)> {
+    /// Visits the entries that have changed since the last call; `None` is a removed one.
+    pub(crate) fn take_changes(&mut self, mut visit: impl FnMut(&[u8], Option<Entry<'_>>)) {
         self.changed_bytes = 0;
-        let entries = &self.entries;
-        std::mem::take(&mut self.changed).into_iter().map(|key| (key.clone(), entries.get(&key)))
+        for at in std::mem::take(&mut self.changed) {
+            let slot = &self.slots[at as usize];
+            visit(slot.key(), slot.entry());
+            self.settle(at);
+        }
+    }
+
+    fn find(&self, key: &[u8]) -> Option<u32> {
+        self.by_key.find(xxh3_64(key), |at| self.slots[*at as usize].key() == key).copied()
+    }
+
+    /// Returns the key's slot, and the bytes that it had.
+    fn write(&mut self, key: &[u8], entry: Option<Entry<'_>>) -> (u32, usize) {
+        let at = self.find(key).unwrap_or_else(|| self.insert(key));
+        let slot = &mut self.slots[at as usize];
+        let (due_ms, value) = entry.as_ref().map_or((NEVER, &[][..]), |it| (it.due_ms, &it.value));
+        if due_ms != slot.due_ms {
+            self.timers.remove(&(slot.due_ms, at));
+            self.timers.extend((due_ms != NEVER).then_some((due_ms, at)));
+        }
+        self.removed_count += usize::from(entry.is_none());
+        self.removed_count -= usize::from(slot.is_removed);
+        (slot.due_ms, slot.is_removed) = (due_ms, entry.is_none());
+        let old = std::mem::replace(&mut slot.key_and_value, [key, value].concat().into());
+        (at, old.len())
+    }
+
+    /// Adds the slot of a removed entry, which has no bytes yet.
+    fn insert(&mut self, key: &[u8]) -> u32 {
+        let key_bytes = key.len().try_into().expect("it was in a record");
+        let (key_and_value, due_ms) = (Box::default(), NEVER);
+        let slot = Slot { key_and_value, key_bytes, due_ms, is_removed: true, is_changed: false };
+        let at = self.slots.insert(slot).try_into().expect("the memory ends before the numbers");
+        self.by_key.insert_unique(xxh3_64(key), at, |it| xxh3_64(self.slots[*it as usize].key()));
+        self.removed_count += 1;
+        at
+    }
+
+    /// Marks a slot as committed, which frees it if its entry is removed.
+    fn settle(&mut self, at: u32) {
+        let slot = &mut self.slots[at as usize];
+        slot.is_changed = false;
+        if slot.is_removed
+            && let Ok(indexed) = self.by_key.find_entry(xxh3_64(slot.key()), |it| *it == at)
+        {
+            indexed.remove();
+            self.slots.remove(at as usize);
+            self.removed_count -= 1;
+        }
+    }
+}
+
+impl Slot {
+    fn key(&self) -> &[u8] {
+        &self.key_and_value[..self.key_bytes as usize]
+    }
+
+    fn entry(&self) -> Option<Entry<'_>> {
+        let value = self.key_and_value[self.key_bytes as usize..].into();
+        (!self.is_removed).then_some(Entry { due_ms: self.due_ms, value })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+
+    #[test]
+    fn it_and_its_committed_changes_agree_with_a_map() {
+        let (mut store, mut model, mut committed) =
+            (Store::default(), BTreeMap::new(), BTreeMap::new());
+        for step in 0..20_000_u64 {
+            let [key, action, due, bytes, ..] = xxh3_64(&step.to_be_bytes()).to_be_bytes();
+            let (key, value) = (vec![key; usize::from(key % 3)], vec![1; usize::from(bytes % 4)]);
+            let due_ms = if due < 64 { NEVER } else { due.into() };
+            match action {
+                0..8 => {
+                    store.take_changes(|key, entry| match entry {
+                        Some(it) => {
+                            drop(committed.insert(key.into(), (it.due_ms, it.value.into())))
+                        }
+                        None => drop(committed.remove(key)),
+                    });
+                    assert_eq!((&committed, store.slots.len()), (&model, model.len()));
+                }
+                8..100 => {
+                    store.set(&key, None);
+                    model.remove(&key);
+                }
+                _ => {
+                    store.set(&key, Some(Entry { due_ms, value: value.clone().into() }));
+                    model.insert(key.clone(), (due_ms, value));
+                }
+            }
+            let found = store.get(&key).map(|it| (it.due_ms, it.value.into_owned()));
+            assert_eq!((found.as_ref(), store.len()), (model.get(&key), model.len()));
+            let next_ms = model.values().map(|it| it.0).min().filter(|it| *it != NEVER);
+            assert_eq!(store.next_timer().map(|it| it.0), next_ms);
+        }
     }
 }

@@ -39,14 +39,14 @@ fn play(rule: &str, events: &[&str]) -> Vec<String> {
         };
         let event = Event::new(0, record.view());
         let time_ms = checked_time(&event, NOW_MS);
-        time_ms.into_iter().for_each(|time_ms| engine.advance(time_ms, NOW_MS));
+        engine.advance(time_ms.min(Some(NOW_MS)));
         while engine.fire_next(i64::MIN) {}
         engine.apply(Input { topic: "in", event: &event }, time_ms);
 
         outputs.append(&mut engine.outputs);
-        for (key, entry) in engine.store.take_changes() {
-            stored.insert(key, entry.map(|entry| (entry.due_ms, entry.value.clone())));
-        }
+        engine.store.take_changes(|key, entry| {
+            stored.insert(key.to_vec(), entry.map(|it| (it.due_ms, it.value.into_owned().into())));
+        });
         engine = new(engine.progress);
         for (key, entry) in stored.clone() {
             engine.store.restore(&key, entry.map(|(due_ms, value)| store::Entry { due_ms, value }));
