@@ -25,7 +25,7 @@ from cluster import Cluster, Failed
 from packages import java_program
 from program import Program
 
-EVENTS = 2_000_000
+EVENTS = 3_000_000
 DEADLINES = 1_000_000
 PARTITIONS = 6
 KEYS = 2_000

@@ -1,10 +1,11 @@
 //! Plays rules over events without writing anything. Outputs go on to the rules that read them.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quipu_client::{AdminError, Client, ConsumedRecord, EventReader, GroupOffset, Position};
-use quipu_event::Attribute;
+use quipu_event::{Attribute, Event};
 
 use crate::engine::output::Input;
 use crate::engine::{Counts, Engine, Limits, Progress, checked_time};
@@ -52,17 +53,17 @@ impl<'a> DryRun<'a> {
     /// # Errors
     /// If rules feed each other without an end.
     pub fn play(&mut self, record: &ConsumedRecord, reader: &EventReader) -> Result<(), RunError> {
-        self.play_at(record, reader, checked_time(&reader.event(record), self.now_ms))
+        let event = || reader.event(record);
+        self.play_at(&record.topic, &event, checked_time(&event(), self.now_ms))
     }
 
-    fn play_at(
+    fn play_at<'e>(
         &mut self,
-        record: &ConsumedRecord,
-        reader: &EventReader,
+        topic: &str,
+        event: &dyn Fn() -> Event<'e>,
         reached_ms: Option<i64>,
     ) -> Result<(), RunError> {
-        let event = reader.event(record);
-        let source = event.attribute(Attribute::Source);
+        let source = event().attribute(Attribute::Source).map(Cow::into_owned);
         if self.rules.rules.iter().any(|rule| source.as_deref() == Some(rule.source.as_bytes())) {
             return Ok(());
         }
@@ -70,7 +71,7 @@ impl<'a> DryRun<'a> {
         if let Some(time_ms) = reached_ms {
             self.fire_until(time_ms)?;
         }
-        self.offer(record, reader, reached_ms);
+        self.offer(topic, event, reached_ms);
         self.pass_outputs_on()
     }
 
@@ -113,13 +114,14 @@ impl<'a> DryRun<'a> {
         }
     }
 
-    fn offer(&mut self, record: &ConsumedRecord, reader: &EventReader, reached_ms: Option<i64>) {
-        for engine in self.engines.iter_mut().filter(|it| it.rule.from.contains(&record.topic)) {
+    fn offer<'e>(&mut self, topic: &str, event: &dyn Fn() -> Event<'e>, reached_ms: Option<i64>) {
+        for engine in self.engines.iter_mut().filter(|it| it.rule.from.iter().any(|it| it == topic))
+        {
             // Each rule gets its own, since an event remembers what could not be read.
-            let time_ms = checked_time(&reader.event(record), self.now_ms);
+            let time_ms = checked_time(&event(), self.now_ms);
             engine.advance(reached_ms);
             while engine.fire_next(i64::MIN) {}
-            engine.apply(Input { topic: &record.topic, event: &reader.event(record) }, time_ms);
+            engine.apply(Input { topic, event: &event() }, time_ms);
             engine.store.take_changes(|_, _| {});
         }
     }
@@ -143,7 +145,11 @@ impl<'a> DryRun<'a> {
             };
             // An output is never ahead of the event or timer that it stems from.
             let reached_ms = self.engines.iter().filter_map(|it| it.progress.time_ms).max();
-            self.offer(&record, &EventReader::default(), reached_ms.min(Some(record.timestamp_ms)));
+            self.offer(
+                &record.topic,
+                &|| Event::new(0, record.view()),
+                reached_ms.min(Some(record.timestamp_ms)),
+            );
             self.outputs.push(record);
         }
         let busiest = self.engines.iter().max_by_key(|engine| engine.progress.counts.emitted);
@@ -188,9 +194,9 @@ impl History {
     /// If a read fails, or as [`DryRun::play`].
     pub async fn play(&mut self, run: &mut DryRun<'_>) -> Result<bool, RunError> {
         self.inputs.fetch(Duration::from_millis(10), run.now_ms).await?;
-        while let Some((at, next)) = self.inputs.peek() {
-            if next.record.offset < self.ends[at] {
-                run.play_at(&next.record, &next.reader, next.reached_ms)?;
+        while let Some((at, topic, next)) = self.inputs.peek() {
+            if next.record().offset < self.ends[at] {
+                run.play_at(topic, &|| next.event(), next.times().reached_ms)?;
             }
             self.inputs.pop(at);
         }

@@ -4,16 +4,14 @@
 //! end AFTER the event was fetched. So a partition that lags or is unavailable holds the time back,
 //! and can't make its own events late or a deadline pass.
 
-use std::collections::VecDeque;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use quipu_client::{Client, ConsumedRecord, EventReader, FetchOptions, GroupOffset, ReadError};
+use quipu_client::{Client, FetchOptions, GroupOffset, ReadError};
 use tokio::time::{Instant, sleep};
 
 use crate::append_time::{Span, last_append_ms, limit_times};
-use crate::engine::checked_time;
+use crate::queue::{Fetch, Queue};
 use crate::rule::{Kind, Rule};
 
 /// What one round fetches from all partitions together, and the limits for each.
@@ -52,8 +50,7 @@ struct Partition {
     number: u32,
     /// Where the next fetch begins.
     next_offset: u64,
-    queue: VecDeque<Queued>,
-    queued_bytes: usize,
+    queue: Queue,
     /// The last round that read it to its end, and when that began.
     ended_in: u64,
     ended_ms: i64,
@@ -65,17 +62,6 @@ struct Round<'a> {
     number: u64,
     began_ms: i64,
     order: Order,
-}
-
-pub(crate) struct Queued {
-    pub(crate) record: ConsumedRecord,
-    pub(crate) reader: Arc<EventReader>,
-    /// Its [`checked_time`].
-    pub(crate) time_ms: Option<i64>,
-    /// The time that a rule reaches with it: that, or its append's if that is earlier. Events are
-    /// merged by this, and one without it goes first.
-    pub(crate) reached_ms: Option<i64>,
-    round: u64,
 }
 
 impl Order {
@@ -93,8 +79,7 @@ impl Inputs {
             topic: start.topic,
             number: start.partition,
             next_offset: start.offset,
-            queue: VecDeque::new(),
-            queued_bytes: 0,
+            queue: Queue::default(),
             ended_in: 0,
             ended_ms: i64::MIN,
         };
@@ -121,33 +106,36 @@ impl Inputs {
         let options = FetchOptions { max_bytes, min_bytes: 1, max_wait, ..FetchOptions::default() };
         let Inputs { ref client, round, order, .. } = *self;
         let this = &Round { client, options, number: round, began_ms: now_ms, order };
-        let wanting = self.partitions.iter_mut().filter(|it| it.queued_bytes < bytes / 2);
+        let wanting = self.partitions.iter_mut().filter(|it| it.queue.bytes() < bytes / 2);
         let fetches = Vec::from_iter(wanting.map(|it| it.fetch(this)));
         let missed: Vec<u64> =
             stream::iter(fetches).buffer_unordered(FETCHES_AT_ONCE).try_collect().await?;
         self.missed_count += missed.iter().sum::<u64>();
-        let is_new = |last: &Queued| last.round == round;
-        self.has_fetched = self.partitions.iter().any(|it| it.queue.back().is_some_and(is_new));
+        self.has_fetched = self.partitions.iter().any(|it| it.queue.last_round() == Some(round));
         Ok(self.has_fetched)
     }
 
-    /// Returns the next event and its partition's index, unless another round must come first.
-    pub(crate) fn peek(&self) -> Option<(usize, &Queued)> {
+    /// Returns the index of the next event's partition, its topic and its fetch, unless another
+    /// round must come first.
+    pub(crate) fn peek(&self) -> Option<(usize, &str, &Fetch)> {
         let heads = self.partitions.iter().enumerate();
-        let heads = heads.filter_map(|(at, partition)| Some((at, partition.queue.front()?)));
-        let (at, head) = heads.min_by_key(|(_, head)| head.reached_ms)?;
-        let Order::ByTime { lateness_ms, waits } = self.order else { return Some((at, head)) };
-        let until_ms = head.reached_ms.filter(|_| waits).map_or(i64::MIN, |it| it + lateness_ms);
+        let heads = heads.filter_map(|(at, it)| Some((at, it.topic.as_str(), it.queue.front()?)));
+        let next @ (.., head) = heads.min_by_key(|(.., head)| head.times().reached_ms)?;
+        let Order::ByTime { lateness_ms, waits } = self.order else { return Some(next) };
+        let held_ms = head.times().reached_ms.filter(|_| waits);
+        let until_ms = held_ms.map_or(i64::MIN, |it| it + lateness_ms);
         let has_ended = |it: &Partition| it.ended_in > head.round && it.ended_ms >= until_ms;
-        self.partitions.iter().all(|it| !it.queue.is_empty() || has_ended(it)).then_some((at, head))
+        self.partitions.iter().all(|it| !it.queue.is_empty() || has_ended(it)).then_some(next)
     }
 
     /// Drops the event that [`Inputs::peek`] has returned.
     pub(crate) fn pop(&mut self, at: usize) {
-        let partition = &mut self.partitions[at];
-        if let Some(taken) = partition.queue.pop_front() {
-            partition.queued_bytes -= taken.record.view().size_bytes();
-        }
+        self.partitions[at].queue.pop();
+    }
+
+    /// Whether a partition has more than the last round could fetch.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.partitions.iter().any(|it| it.ended_in < self.round)
     }
 
     /// Whether all events from before the last round have been taken.
@@ -158,7 +146,7 @@ impl Inputs {
     /// The offsets of the first events that were not taken.
     pub(crate) fn positions(&self) -> Vec<GroupOffset> {
         let position = |it: &Partition| {
-            let offset = it.queue.front().map_or(it.next_offset, |head| head.record.offset);
+            let offset = it.queue.front().map_or(it.next_offset, |head| head.record().offset);
             GroupOffset::new(&it.topic, it.number, offset)
         };
         self.partitions.iter().map(position).collect()
@@ -175,12 +163,9 @@ impl Partition {
     /// Returns how many offsets retention had deleted.
     async fn fetch(&mut self, round: &Round<'_>) -> Result<u64, ReadError> {
         let Round { client, ref options, began_ms, order, .. } = *round;
-        let lateness_ms = match order {
-            Order::Any => None,
-            Order::ByTime { lateness_ms, .. } => Some(lateness_ms),
-        };
         let began_at = Instant::now();
-        let fetch = client.fetch(&self.topic, self.number, self.next_offset, options.clone());
+        let fetch =
+            client.fetch_batches((&self.topic, self.number), self.next_offset, options.clone());
         let fetched = match Box::pin(fetch).await {
             Err(ReadError::OffsetOutOfRange { log_start_offset, .. })
                 if self.next_offset < log_start_offset =>
@@ -192,23 +177,20 @@ impl Partition {
             fetched => fetched?,
         };
         let now_ms = began_ms + began_at.elapsed().as_millis().try_into().unwrap_or(0);
-        let reader = Arc::new(Box::pin(client.event_reader(&self.topic, &fetched.records)).await?);
-        let mut new = Vec::with_capacity(fetched.records.len());
-        for record in fetched.records {
-            let time_ms = lateness_ms.and_then(|_| checked_time(&reader.event(&record), now_ms));
-            let (reader, reached_ms) = (reader.clone(), time_ms.map(|it| it.min(now_ms)));
-            self.queued_bytes += record.view().size_bytes();
-            new.push(Queued { record, reader, time_ms, reached_ms, round: round.number });
+        let (next_offset, end_offset) = (fetched.next_offset, fetched.high_watermark);
+        let mut fetch =
+            Fetch::new(client, (&self.topic, self.number), fetched, round.number).await?;
+        self.next_offset = next_offset;
+        if let Order::ByTime { lateness_ms, .. } = order {
+            let times = fetch.read_times(now_ms);
+            if self.ended_ms < now_ms - LIVE_MS_MAX {
+                let limited =
+                    limit_times(client, self.span(), times.collect(), lateness_ms, now_ms);
+                Box::pin(limited).await?;
+            }
         }
-        self.next_offset = fetched.next_offset;
-        if let Some(lateness_ms) = lateness_ms.filter(|_| self.ended_ms < now_ms - LIVE_MS_MAX) {
-            let times =
-                new.iter_mut().filter_map(|it| Some((it.record.offset, it.reached_ms.as_mut()?)));
-            Box::pin(limit_times(client, self.span(), times.collect(), lateness_ms, now_ms))
-                .await?;
-        }
-        self.queue.extend(new);
-        if fetched.next_offset >= fetched.high_watermark {
+        self.queue.push(fetch);
+        if next_offset >= end_offset {
             (self.ended_in, self.ended_ms) = (round.number, began_ms);
         }
         Ok(0)

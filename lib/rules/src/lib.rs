@@ -17,6 +17,7 @@ mod error;
 mod file;
 mod flow;
 mod inputs;
+mod queue;
 mod rule;
 mod runner;
 mod task;

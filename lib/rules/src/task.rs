@@ -25,8 +25,10 @@ use crate::rule::Rule;
 use crate::runner::Context;
 use crate::topics::slot;
 
-/// The shortest time between two commits, unless a transaction is full.
+/// The shortest time between two commits, unless a transaction is full. A task that is behind
+/// catches up sooner with fewer commits.
 const COMMIT_EVERY: Duration = Duration::from_millis(100);
+const COMMIT_BEHIND_EVERY: Duration = Duration::from_millis(500);
 /// How long a round waits for events. It waits for all partitions, so this bounds the latency.
 const IDLE_WAIT: Duration = Duration::from_millis(250);
 const UPSTREAM_POLL: Duration = Duration::from_millis(50);
@@ -78,7 +80,7 @@ impl Task<'_> {
                 task.commit(&inputs).await?;
                 catch_up(context, other).await?;
             }
-            let until_commit = COMMIT_EVERY.saturating_sub(task.committed_at.elapsed());
+            let until_commit = task.until_commit(&inputs).min(IDLE_WAIT);
             let wait = if task.has_changes(&inputs) { until_commit } else { IDLE_WAIT };
             if inputs.fetch(wait, context.now_ms()).await? {
                 fetched_ms = context.now_ms();
@@ -106,7 +108,7 @@ impl Task<'_> {
                     task.collect(&inputs).await?;
                 }
             }
-            if task.committed_at.elapsed() >= COMMIT_EVERY {
+            if task.until_commit(&inputs).is_zero() {
                 task.commit(&inputs).await?;
             }
         }
@@ -177,11 +179,10 @@ impl Task<'_> {
     }
 
     async fn apply_all(&mut self, inputs: &mut Inputs) -> Result<(), RunError> {
-        while let Some((at, next)) = inputs.peek() {
-            self.engine.advance(next.reached_ms);
+        while let Some((at, topic, next)) = inputs.peek() {
+            self.engine.advance(next.times().reached_ms);
             if !self.engine.fire_next(i64::MIN) {
-                let event = next.reader.event(&next.record);
-                self.engine.apply(Input { topic: &next.record.topic, event: &event }, next.time_ms);
+                self.engine.apply(Input { topic, event: &next.event() }, next.times().own_ms);
                 inputs.pop(at);
             }
             self.collect(inputs).await?;
@@ -207,6 +208,11 @@ impl Task<'_> {
             || self.outputs.partitions.len() >= PARTITIONS_FULL
             || self.engine.store.changed_bytes() >= STATE_BYTES_FULL;
         if is_full { Box::pin(self.commit(inputs)).await } else { Ok(()) }
+    }
+
+    fn until_commit(&self, inputs: &Inputs) -> Duration {
+        let every = if inputs.is_behind() { COMMIT_BEHIND_EVERY } else { COMMIT_EVERY };
+        every.saturating_sub(self.committed_at.elapsed())
     }
 
     fn has_changes(&self, inputs: &Inputs) -> bool {
