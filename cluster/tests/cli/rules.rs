@@ -267,3 +267,21 @@ fn a_state_machine_waits_its_lateness_for_an_earlier_event_of_another_topic() {
     until(|| !violations().is_empty());
     assert_eq!(violations(), "unpaid,");
 }
+
+#[test]
+fn an_output_above_a_limit_that_was_just_lowered_is_rejected_and_the_runner_goes_on() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    fs::write(&file, "name = 'l'\n[rules.copy]\nfrom = 'in'\nto = 'out'").unwrap();
+    for topic in ["in", "out"] {
+        local.succeed(&words(&format!("topic create {topic} -p 1")), "");
+    }
+    let _runner = start(&local, &file);
+    let keys = |topic| local.succeed(&["read", topic, "-f", "%k,"], "");
+    local.succeed(&words("append in -K :"), "first:1");
+    until(|| keys("out") == "first,");
+    local.succeed(&words("topic set out max.batch.bytes=20000"), "");
+    local.succeed(&words("append in -K :"), format!("large:{}\nlast:1", "1".repeat(30_000)));
+    until(|| keys("out") == "first,last,");
+    assert_eq!(keys("l.rejected").matches(',').count(), 1);
+}

@@ -21,8 +21,8 @@ use crate::error::RunError;
 use crate::rule::{Kind, Rule, Webhook};
 use crate::runner::Context;
 
-/// The circuit opens when this many events have failed for the first time, and none has succeeded
-/// between. So events that fail while others succeed use up their attempts.
+/// The circuit opens when this many calls have failed, and none has succeeded between. A failure
+/// that may be the event's own counts only once, so that such events use up their attempts.
 const FAILURES_TO_OPEN: usize = 5;
 const FAILED_REMEMBERED_MAX: usize = 100_000;
 /// An event that has failed leaves the test of an open circuit to the others for this long.
@@ -46,8 +46,9 @@ pub(crate) struct Caller {
 struct Gate {
     /// The earliest time of the next call, by the rate.
     next_call: Instant,
-    /// The events whose last call has failed, and how many have joined them since the last success.
+    /// The events whose last call has failed.
     failed: BTreeSet<u128>,
+    /// Since the last success.
     failure_count: usize,
     /// No call is made before this time.
     paused_until: Instant,
@@ -60,12 +61,15 @@ struct Failure {
     /// `None` without an answer.
     status: Option<StatusCode>,
     retry_after: Option<Duration>,
+    /// The service has not taken the call at all, so the event is not the cause.
+    is_unavailable: bool,
 }
 
 impl Caller {
     pub(crate) fn new(webhook: &Webhook) -> Result<Caller, String> {
         let read = |variable: &String| {
-            std::env::var(variable).map_err(|_| format!("the environment has no {variable}"))
+            let value = std::env::var(variable).ok().filter(|value| !value.trim().is_empty());
+            value.ok_or_else(|| format!("the environment has no {variable}, or it is empty"))
         };
         let mut headers = HeaderMap::new();
         if let Some(variable) = &webhook.authorization_variable {
@@ -172,7 +176,10 @@ impl Caller {
             .header("webhook-signature", signature(&self.key, &id, now_s, &body))
             .header("webhook-id", id)
             .header("webhook-timestamp", now_s);
-        let unanswered = |error| Failure { message: text(error), status: None, retry_after: None };
+        let unanswered = |error: reqwest::Error| {
+            let is_unavailable = error.is_connect();
+            Failure { message: text(error), status: None, retry_after: None, is_unavailable }
+        };
         let mut response = request.body(body).send().await.map_err(unanswered)?;
         let (status, mut answer) = (response.status(), Vec::new());
         let retry_after = response.headers().get(RETRY_AFTER);
@@ -187,7 +194,9 @@ impl Caller {
             return Ok(());
         }
         let message = format!("status {status} {}", String::from_utf8_lossy(&answer));
-        Err(Failure { message: message.trim().to_owned(), status: Some(status), retry_after })
+        let (message, is_unavailable) =
+            (message.trim().into(), matches!(status.as_u16(), 429 | 503));
+        Err(Failure { message, status: Some(status), retry_after, is_unavailable })
     }
 }
 
@@ -236,7 +245,7 @@ impl Gate {
             (self.failure_count, self.pause) = (0, PAUSE_FIRST);
             return false;
         };
-        self.failure_count += usize::from(self.failed.insert(id));
+        self.failure_count += usize::from(self.failed.insert(id) || failure.is_unavailable);
         if self.failed.len() > FAILED_REMEMBERED_MAX {
             self.failed.pop_first();
         }
@@ -323,7 +332,19 @@ mod tests {
     }
 
     fn failure(retry_after: Option<Duration>) -> Failure {
-        Failure { message: String::new(), status: Some(StatusCode::GATEWAY_TIMEOUT), retry_after }
+        let status = Some(StatusCode::GATEWAY_TIMEOUT);
+        Failure { message: String::new(), status, retry_after, is_unavailable: false }
+    }
+
+    #[test]
+    fn one_event_opens_the_circuit_only_if_the_service_is_unavailable() {
+        for is_unavailable in [false, true] {
+            with_webhook(|_, mut gate, now| {
+                let failure = Failure { is_unavailable, ..failure(None) };
+                let opens = (0..FAILURES_TO_OPEN).any(|_| gate.note(now, 1, false, Some(&failure)));
+                assert_eq!(opens, is_unavailable);
+            });
+        }
     }
 
     #[test]
