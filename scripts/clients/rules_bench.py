@@ -33,8 +33,8 @@ SECONDS_MAX = 600
 RULES = {
     "route": """where = 'data.delay >= 90'
         data = '{"origin": data.origin, "dest": data.dest, "delay": data.delay}'""",
-    "count": """window = "10m"
-        lateness = "1m"
+    "count": """window = "1d"
+        lateness = "1h"
         fold = 'n += 1'
         data = 'state.n'""",
     "deadlines": f"""where = 'data.flight < {DEADLINES}'
@@ -54,11 +54,13 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as folder, Cluster(binaries, Path(folder)) as cluster:
         fill(cluster, binaries, count)
         for job in "route", "count":
+            fill_cache(cluster)
             with runner(cluster, binaries, job) as program:
                 ours = rate(cluster, program, f"{job}.rule", count)
             output = f"streams-{job}"
             cluster.quipu("topic", "create", output, "--partitions", PARTITIONS)
             command = [*java, cluster.kafka, job, "events", output, folder]
+            fill_cache(cluster)
             with Program(command, cluster.folder / output, subprocess.DEVNULL) as program:
                 theirs = rate(cluster, program, output, count)
                 # It looks for closed windows only when it flushes its cache.
@@ -80,14 +82,14 @@ def main() -> None:
 
 
 def fill(cluster: Cluster, binaries: Path, count: int) -> None:
-    """Appends CloudEvents that are 10 ms apart."""
+    """Appends CloudEvents that are a second apart, so silence ends no window during a run."""
     cluster.quipu("topic", "create", "events", "--partitions", PARTITIONS)
     command = [str(binaries / "quipu"), "append", "events", "--nodes", cluster.addresses]
     command += ["--cloudevents", "--key-path", ".subject"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=sys.stderr, text=True) as append:
         assert append.stdin
         for number in range(count):
-            moment = datetime.fromtimestamp(1_700_000_400 + number / 100, UTC).isoformat()
+            moment = datetime.fromtimestamp(1_700_000_400 + number, UTC).isoformat()
             event = uuid.UUID(int=number * 0x9E3779B97F4A7C15F39CC0605CEDC835 % (1 << 128))
             append.stdin.write(
                 f'{{"specversion":"1.0","id":"{event}","source":"/bench","type":"departed",'
@@ -97,6 +99,11 @@ def fill(cluster: Cluster, binaries: Path, count: int) -> None:
             )
     if append.returncode != 0:
         raise Failed("the events were not appended")
+
+
+def fill_cache(cluster: Cluster) -> None:
+    """Reads the events, so that neither side is the one that gets them from the disk."""
+    cluster.quipu("read", "events", "--format", "%p")
 
 
 def runner(cluster: Cluster, binaries: Path, job: str) -> Program:
