@@ -57,13 +57,16 @@ changed_files() {
   if [ -n "$base" ]; then git diff --name-only "$base"; else git ls-files; fi
 }
 
-# Chooses one suite by the commit, and those that the changes select while there is time.
+# Chooses one suite by the commit, and those that the changes select, while there is time.
 choose_suites() {
   local changed suite name seconds paths rotating left=$((CHECK_SECONDS_MAX - SECONDS))
+  # The short ones stay in rotation even on a slow machine.
+  mapfile -t rotating < <(
+    printf '%s\n' "${SUITES[@]}" | awk -v left="$left" '$2 != "full" && ($2 <= left || $2 <= 60)'
+  )
   [ "$left" -lt "$SUITE_SECONDS_MAX" ] || left=$SUITE_SECONDS_MAX
   # Without a repository, as in a source archive, every suite counts as changed.
   if [ -e .git ]; then changed=$(changed_files); else changed=Cargo.lock; fi
-  mapfile -t rotating < <(printf '%s\n' "${SUITES[@]}" | grep -v ' full ')
   read -r name seconds _ <<<"${rotating[SEED / 1000 % ${#rotating[@]}]}"
   chosen=("$name")
   left=$((left - seconds))
