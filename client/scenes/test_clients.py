@@ -280,13 +280,13 @@ def test_a_dead_letter_of_a_command_reaches_a_handler_as_the_same_event(cluster,
     cluster.quipu("dead-letters", "retry", topic, "--all")
     retried = client.process(topic, 3, [], group=topic, at_once=1)
     live = client.process(topic, 3, [], group=f"{topic}-live", at_once=1)
-    assert sorted(retried, key=lambda it: it.offset) == live
+    assert sorted(retried, key=lambda it: it["offset"]) == live
 
 
 def test_a_topic_of_dead_letters_with_several_partitions_is_refused(cluster, connect):
     topic = cluster.topic(1)
     cluster.quipu("topic", "create", f"{topic}.dead-letters", "-p", "2")
-    with pytest.raises(Exception, match="must have one partition"):
+    with pytest.raises(quipu.QuipuError, match="must have one partition"):
         connect().process(topic, 1, [], group=topic)
 
 

@@ -56,7 +56,9 @@ class DeadLetters:
                 page = await self._read({"cursor": self._cursor})
                 # A cursor has a part for each partition.
                 if page["cursor"].count("_") > 1:
-                    raise ValueError(f"{self._own_topic} must have one partition")
+                    detail = f"{self._own_topic} must have one partition"
+                    problem = {"code": "INVALID_ARGUMENT", "detail": detail, "outcome": "definite"}
+                    raise QuipuError(problem | {"retriable": False})
                 for record in page["events"]:
                     self._apply(record)
                 self._cursor = page["cursor"]

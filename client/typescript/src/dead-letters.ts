@@ -2,6 +2,7 @@
 // learns only by reading their topic, so it sees its own writes and an operator's in order.
 
 import { segment, uuid } from "./encoding.js";
+import { QuipuError } from "./errors.js";
 import type { CloudEvent, EventJson } from "./events.js";
 import { parseJson, stringifyJson } from "./json.js";
 import type { Call, Transport } from "./transport.js";
@@ -51,7 +52,12 @@ export class DeadLetters {
         const page = await this.#read({ cursor: this.#cursor });
         // A cursor has a part for each partition.
         if (page.cursor.split("_").length > 2) {
-          throw new RangeError(`${this.group}${TOPIC_SUFFIX} must have one partition`);
+          throw new QuipuError({
+            code: "INVALID_ARGUMENT",
+            detail: `${this.group}${TOPIC_SUFFIX} must have one partition`,
+            outcome: "definite",
+            retriable: false,
+          });
         }
         page.events.forEach((record) => this.#apply(record));
         ({ more, cursor: this.#cursor } = page);

@@ -75,10 +75,13 @@ export interface EventJson extends Omit<Event, "causationId" | "correlationId"> 
   key_base64?: string;
   data_base64?: string;
   headers_base64?: Record<string, string>;
+  /** Only in a dead letter: what the Rust client needs to restore the record. */
+  record?: unknown;
 }
 
 export function eventOf<Data>(json: EventJson): Event<Data> {
   const { causationid, correlationid, key_base64, data_base64, headers_base64, ...rest } = json;
+  delete rest.record;
   const binary = Object.entries(headers_base64 ?? {}).map(
     ([name, text]) => [name, fromBase64(text)] as const,
   );
