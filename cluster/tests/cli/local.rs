@@ -11,7 +11,7 @@ pub(crate) struct LocalCluster {
 }
 
 /// A process that is killed on drop.
-pub(crate) struct Running(Child);
+pub(crate) struct Running(pub(crate) Child);
 
 impl LocalCluster {
     pub(crate) fn start(folder: &Path) -> LocalCluster {

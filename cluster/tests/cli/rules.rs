@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -284,4 +285,29 @@ fn an_output_above_a_limit_that_was_just_lowered_is_rejected_and_the_runner_goes
     local.succeed(&words("append in -K :"), format!("large:{}\nlast:1", "1".repeat(30_000)));
     until(|| keys("out") == "first,last,");
     assert_eq!(keys("l.rejected").matches(',').count(), 1);
+}
+
+#[test]
+fn a_runner_waits_while_its_nodes_run_on_empty_directories() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    fs::write(&file, "name = 'e'\n[rules.copy]\nfrom = 'in'\nto = 'out'").unwrap();
+    for topic in ["in", "out"] {
+        local.succeed(&words(&format!("topic create {topic} -p 1")), "");
+    }
+    let _runner = start(&local, &file);
+    let values = || local.succeed(&words("read out -f %s,"), "");
+    local.succeed(&words("append in"), "before");
+    until(|| values() == "before,");
+
+    local.succeed(&words("cluster kill 1"), "");
+    let mut empty = Command::new(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
+    empty.args(["--node-id", "1", "--listen", &local.address(), "--data-dir"]);
+    let mut empty = Running(empty.arg(folder.path().join("empty")).spawn().unwrap());
+    sleep(Duration::from_secs(5));
+    assert_eq!(empty.0.try_wait().unwrap(), None);
+    drop(empty);
+    local.succeed(&words("cluster up"), "");
+    local.succeed(&words("append in"), "after");
+    until(|| values() == "before,after,");
 }
