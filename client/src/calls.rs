@@ -83,10 +83,15 @@ impl Shared {
                     if refusals < routing.nodes_count() {
                         continue;
                     }
-                    // A member that has lost its disk may be the only reachable one for a while.
+                    // A member on an empty directory may return with its data, or be the only
+                    // reachable one for a while. Only the second case is worth this call's time.
                     let retriable = !matches!(target, Target::Node(_) | Target::Address(_))
-                        && routing.has_member_outside(&uninitialized);
-                    CallError { retriable, ..error }
+                        && routing.knows_members();
+                    let error = CallError { retriable, ..error };
+                    if !routing.has_member_outside(&uninitialized) {
+                        return Err(attempts.final_error(error));
+                    }
+                    error
                 }
                 Err(error) => error,
             };

@@ -126,7 +126,10 @@ impl Shared {
             let is_more_specific = error.detail.is_some() || known.detail.is_none();
             if is_more_specific { error } else { known }
         });
-        let rejection = rejection.expect("there is at least the seed to ask");
+        let mut rejection = rejection.expect("there is at least the seed to ask");
+        // The members that have the data may only be unreachable.
+        rejection.retriable |=
+            rejection.is(ErrorCode::NotInitialized) && self.routing().knows_members();
         if rejection.is(ErrorCode::UnknownTopic) {
             self.routing().forget_topic(topic);
         }

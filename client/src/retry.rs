@@ -71,7 +71,7 @@ impl Attempts {
 
     /// Builds the error for the caller. Its outcome is unknown if any attempt went unanswered. A
     /// timeout explains nothing by itself, so the last error from a node is added to its message.
-    fn final_error(&self, mut error: CallError) -> CallError {
+    pub(crate) fn final_error(&self, mut error: CallError) -> CallError {
         if self.unresolved {
             error.outcome = Outcome::Unknown;
         }

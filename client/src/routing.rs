@@ -406,6 +406,11 @@ impl Routing {
         self.all_nodes().len()
     }
 
+    /// Whether a node has ever described its cluster.
+    pub(crate) fn knows_members(&self) -> bool {
+        !self.nodes.is_empty()
+    }
+
     /// Whether the cluster has a known member at another address than these.
     pub(crate) fn has_member_outside(&self, addresses: &BTreeSet<String>) -> bool {
         self.nodes.values().any(|address| !addresses.contains(address))

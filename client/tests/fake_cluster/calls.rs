@@ -257,7 +257,7 @@ async fn an_unjoined_node_is_skipped_but_a_missing_cluster_is_reported() {
     cluster.state().uninitialized.insert(2);
     let begun = Instant::now();
     let error = client.new_producer().await.unwrap_err();
-    assert!(error.is(ErrorCode::NotInitialized), "{error}");
+    assert!(error.is(ErrorCode::NotInitialized) && error.retriable(), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(1));
 }
 
@@ -272,7 +272,10 @@ async fn a_call_waits_while_only_a_member_that_lost_its_disk_is_reachable() {
         tokio::time::sleep(Duration::from_secs(5)).await;
         cluster.network.revive(&address(3));
     };
-    tokio::join!(client.new_producer(), revive).0.unwrap();
+    let (id, partitions, ()) =
+        tokio::join!(client.new_producer(), client.partition_count("t"), revive);
+    id.unwrap();
+    assert_eq!(partitions.unwrap(), 1);
 }
 
 #[tokio::test(start_paused = true)]

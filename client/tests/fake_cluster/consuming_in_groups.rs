@@ -1,9 +1,11 @@
 //! Tests of the group consumer: the assignment changes between records, and only uncommitted
 //! records are delivered again.
 
+use std::future::ready;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use quipu_client::{
     Code, CommitMode, ConsumerConfig, ErrorCode, GroupConfig, GroupConsumer, Listener, OutOfRange,
     PartitionEvent,
@@ -85,6 +87,24 @@ pub(crate) fn committed(cluster: &FakeCluster) -> Vec<(u32, u64)> {
 
 pub(crate) fn values(partition: u32, offsets: std::ops::Range<u64>) -> Vec<String> {
     offsets.map(|offset| format!("{partition}-{offset}")).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_member_goes_on_after_every_node_has_run_on_an_empty_directory() {
+    let cluster = filled(1);
+    assign(&cluster, 3, &[0]);
+    let (mut consumer, _) = consumer(&cluster, config()).await;
+    assert_eq!(take(&mut consumer, 10).await, values(0, 0..10));
+    cluster.state().uninitialized.extend([1, 2, 3]);
+    let outage = Duration::from_secs(60);
+    let errors = consumer.records().take_until(tokio::time::sleep(outage));
+    let errors: Vec<_> = errors.map(Result::unwrap_err).collect().await;
+    assert!(!errors.is_empty() && errors.iter().all(|error| error.retriable()), "{errors:?}");
+
+    cluster.state().uninitialized.clear();
+    cluster.partition(0, |partition| partition.add("0-10"));
+    let mut records = consumer.records().filter_map(|record| ready(record.ok()));
+    assert_eq!(timeout(outage, records.next()).await.unwrap().unwrap().offset, 10);
 }
 
 #[tokio::test(start_paused = true)]

@@ -91,19 +91,17 @@ pub async fn run(
     for (rule, caller) in callers {
         let (context, mut stopped) = (context.clone(), stops_webhooks.subscribe());
         webhooks.spawn(async move {
-            loop {
-                match caller.run(&context, &rule, async { drop(stopped.changed().await) }).await {
-                    Err(error) if error.may_pass() && stopped.has_changed().is_ok() => {
-                        context.warn(&rule, &format!("it joins its group again: {error}"));
-                    }
-                    ended => return ended.map_err(|error| of_rule(&rule, error)),
-                }
-                sleep(RESTART_PAUSE).await;
-            }
+            let stop = async { drop(stopped.changed().await) };
+            caller.run(&context, &rule, stop).await.map_err(|error| of_rule(&rule, error))
         });
     }
     let reassigned = Arc::new(Notify::new());
-    let mut member = join(&context, reassigned.clone())?;
+    let notify = reassigned.clone();
+    let mut member = context.client.group_consumer(GroupConfig {
+        start: ResetPolicy::Latest,
+        listener: Some(Listener::new(move |_| notify.notify_one())),
+        ..context.group_config(&context.rules.name, [context.rules.tasks_topic()])
+    })?;
     let mut ended = tokio::select! {
         biased;
         () = &mut stop => Ok(()),
@@ -118,18 +116,10 @@ pub async fn run(
     ended
 }
 
-fn join(context: &Context, reassigned: Arc<Notify>) -> Result<GroupConsumer, RunError> {
-    Ok(context.client.group_consumer(GroupConfig {
-        start: ResetPolicy::Latest,
-        listener: Some(Listener::new(move |_| reassigned.notify_one())),
-        ..context.group_config(&context.rules.name, [context.rules.tasks_topic()])
-    })?)
-}
-
 async fn run_tasks(
     mut context: Arc<Context>,
     member: &mut GroupConsumer,
-    reassigned: &Arc<Notify>,
+    reassigned: &Notify,
 ) -> Result<Infallible, RunError> {
     let mut running = Running::default();
     let mut describe = interval_at(Instant::now() + DESCRIBE_EVERY, DESCRIBE_EVERY);
@@ -154,17 +144,10 @@ async fn run_tasks(
                 }
             }
             // The records are of no use here, but the member follows its assignment in this call.
-            polled = member.next_batch() => match polled.map_err(|it| (it.retriable(), it.into())) {
+            polled = member.next_batch() => match polled {
                 Ok(_) => {}
-                Err((true, _)) => sleep(RESTART_PAUSE).await,
-                // A member that has failed so stays failed.
-                Err((false, error @ RunError::Cluster { may_pass: true, .. })) => {
-                    (context.options.report)(&format!("joining the group again: {error}"));
-                    running = Running::default();
-                    sleep(RESTART_PAUSE).await;
-                    *member = join(&context, reassigned.clone())?;
-                }
-                Err((false, error)) => return Err(error),
+                Err(error) if error.retriable() => sleep(RESTART_PAUSE).await,
+                Err(error) => return Err(error.into()),
             },
         }
     }

@@ -223,6 +223,7 @@ impl Log for Node {
 
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
         self.note("fetch");
+        response(self.reject_if_uninitialized())?;
         let request = request.into_inner();
         let deadline = Instant::now() + Duration::from_millis(request.max_wait_ms.into());
         loop {
@@ -354,6 +355,7 @@ impl Groups for Node {
         request: Request<v1::GroupHeartbeatRequest>,
     ) -> RpcResult<v1::GroupHeartbeatResponse> {
         self.note("group_heartbeat");
+        response(self.reject_if_uninitialized())?;
         response(self.heartbeat(request.into_inner()).await)
     }
 
