@@ -85,6 +85,13 @@ def test_dead_letters_are_shown_as_text_and_can_be_retried_and_dropped(cluster, 
     assert cluster.quipu(*consume, "cat") == '{"n":1.10}\n2\n'
     expect(rows).to_have_count(0)
 
+    cluster.quipu("append", topic, "-K", ":", input="c:4\nc:5\nd:6\n")
+    cluster.quipu(*consume, "false")
+    expect(rows).to_have_count(3)
+    page.get_by_role("button", name="Drop all").press("Enter")
+    expect(page.locator("h2")).to_have_text("Failed: 0 · Waiting: 1 · To retry: 0")
+    assert cluster.quipu(*consume, "cat") == "5\n"
+
 
 def test_the_flow_of_rules_has_rates_lag_and_counts(cluster, page):
     for topic in ["purchases", "payments", "review", "shipping", "stock", "alerts", "sales"]:

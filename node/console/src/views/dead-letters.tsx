@@ -62,8 +62,8 @@ function Letters({ group }: { group: string }) {
     for (const call of appendsOf(letters)) await sendWithRetries("POST", eventsPath(group), call);
   };
   const retry = (letters: Letter[]) => write(letters.map((it) => ({ ...it, status: "retry" })));
-  const drop = ({ event }: Letter) =>
-    confirm(`Drop ${originOf(event)} without handling it?`) ? write([event]) : undefined;
+  const drop = (letters: Letter[], what: string) =>
+    confirm(`Drop ${what} unhandled?`) ? write(letters.map(({ event }) => event)) : undefined;
   const columns: Columns<Letter> = {
     Origin: ({ event }) => <a href={eventHref(event)}>{originOf(event)}</a>,
     Key: ({ event }) => event.key ?? event.key_base64,
@@ -74,7 +74,7 @@ function Letters({ group }: { group: string }) {
     " ": (letter) => (
       <div class="row">
         {letter.status === "failed" && <Form button="Retry" submit={() => retry([letter])} />}
-        <Form button="Drop" submit={() => drop(letter)} />
+        <Form button="Drop" submit={() => drop([letter], originOf(letter.event))} />
       </div>
     ),
   };
@@ -91,7 +91,12 @@ function Letters({ group }: { group: string }) {
             <section>
               <h2>{summary(rows)}</h2>
               <Table rows={rows} columns={columns} rowKey={({ event }) => originOf(event)} />
-              {failed.length > 1 && <Form button="Retry all" submit={() => retry(failed)} />}
+              {failed.length > 1 && (
+                <div class="row">
+                  <Form button="Retry all" submit={() => retry(failed)} />
+                  <Form button="Drop all" submit={() => drop(failed, "all failed events")} />
+                </div>
+              )}
             </section>
           );
         }}
