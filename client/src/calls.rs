@@ -83,12 +83,10 @@ impl Shared {
                     if refusals < routing.nodes_count() {
                         continue;
                     }
-                    // A member on an empty directory may return with its data, or be the only
-                    // reachable one for a while. Only the second case is worth this call's time.
-                    let retriable = !matches!(target, Target::Node(_) | Target::Address(_))
-                        && routing.knows_members();
-                    let error = CallError { retriable, ..error };
-                    if !routing.has_member_outside(&uninitialized) {
+                    // Wait only for a member that may have the data, and that may take the call.
+                    if matches!(target, Target::Node(_) | Target::Address(_))
+                        || !routing.has_member_outside(&uninitialized)
+                    {
                         return Err(attempts.final_error(error));
                     }
                     error
@@ -205,7 +203,7 @@ impl Shared {
         let begun_at = Instant::now();
         let limit = begun_at + policy.request_timeout + policy.may_wait;
         let limit = limit.min(policy.deadline);
-        let response = match timeout_at(limit, request(connection.clone())).await {
+        let mut response = match timeout_at(limit, request(connection.clone())).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(connection.error_of(address, &status)),
             Err(_) => Err(CallError::deadline_passed(address, limit - begun_at)),
@@ -216,6 +214,14 @@ impl Shared {
                 self.on_broken(address, connection);
             }
             Ok(_) | Err(_) => self.routing().on_reachable(address),
+        }
+        if let Err(error) = &mut response
+            && error.is(ErrorCode::NotInitialized)
+            && self.routing().knows_members()
+        {
+            // The node's own advice, to form a cluster, is wrong for a cluster that exists.
+            error.message = format!("{address} is still joining, or its data directory is empty");
+            error.retriable = true;
         }
         response
     }

@@ -126,10 +126,7 @@ impl Shared {
             let is_more_specific = error.detail.is_some() || known.detail.is_none();
             if is_more_specific { error } else { known }
         });
-        let mut rejection = rejection.expect("there is at least the seed to ask");
-        // The members that have the data may only be unreachable.
-        rejection.retriable |=
-            rejection.is(ErrorCode::NotInitialized) && self.routing().knows_members();
+        let rejection = rejection.expect("there is at least the seed to ask");
         if rejection.is(ErrorCode::UnknownTopic) {
             self.routing().forget_topic(topic);
         }
@@ -258,6 +255,10 @@ impl Shared {
         }
         let response = response?;
         self.learn_window(response.window_bytes);
+        if response.cluster_id.is_empty() && self.routing().knows_members() {
+            // This node may yet join another cluster, so later calls must identify it again.
+            self.connections.discard(address, connection);
+        }
         let belongs = self.learn_nodes(&response);
         belongs.map_err(|ours| {
             self.on_broken(address, connection);

@@ -258,6 +258,7 @@ async fn an_unjoined_node_is_skipped_but_a_missing_cluster_is_reported() {
     let begun = Instant::now();
     let error = client.new_producer().await.unwrap_err();
     assert!(error.is(ErrorCode::NotInitialized) && error.retriable(), "{error}");
+    assert!(error.message.ends_with("its data directory is empty"), "{error}");
     assert!(begun.elapsed() < Duration::from_secs(1));
 }
 

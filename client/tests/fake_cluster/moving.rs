@@ -103,6 +103,22 @@ async fn a_different_cluster_is_reported_as_such() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn empty_nodes_that_form_another_cluster_get_no_call() {
+    let cluster = FakeCluster::start(1);
+    let client = cluster.client().await;
+    let neighbour = cluster.neighbour(1);
+    neighbour.state().formed = false;
+    for node in 1..=3 {
+        cluster.network.kill(&address(node));
+        neighbour.serve(node);
+    }
+    sleep(ONE_MOVE).await;
+    neighbour.state().formed = true;
+    let error = client.new_producer().await.unwrap_err();
+    assert_eq!(error.code, Code::Server(ErrorCode::WrongCluster), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_node_is_found_by_its_id_wherever_it_moves() {
     let cluster = FakeCluster::start(1);
     let client = cluster.client().await;

@@ -86,6 +86,10 @@ async fn diagnose(client: Client) -> String {
     match timeout(HEALTH_TIMEOUT, admin.cluster_health()).await {
         Err(_) => "no node answers".to_owned(),
         Ok(Err(error)) => error.to_string(),
+        // A node without a cluster reports only on itself.
+        Ok(Ok(health)) if !health.healthy && health.findings.is_empty() => {
+            "a node that answers is not ready (see `quipu cluster health`)".to_owned()
+        }
         Ok(Ok(health)) => describe_findings(&health.findings),
     }
 }
