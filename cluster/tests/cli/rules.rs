@@ -295,7 +295,7 @@ fn a_runner_waits_while_its_nodes_run_on_empty_directories() {
     for topic in ["in", "out"] {
         local.succeed(&words(&format!("topic create {topic} -p 1")), "");
     }
-    let _runner = start(&local, &file);
+    let mut earlier = start(&local, &file);
     let values = || local.succeed(&words("read out -f %s,"), "");
     local.succeed(&words("append in"), "before");
     until(|| values() == "before,");
@@ -304,10 +304,13 @@ fn a_runner_waits_while_its_nodes_run_on_empty_directories() {
     let mut empty = Command::new(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
     empty.args(["--node-id", "1", "--listen", &local.address(), "--data-dir"]);
     let mut empty = Running(empty.arg(folder.path().join("empty")).spawn().unwrap());
+    until(|| local.fail(&words("topic ls"), "").contains("NOT_INITIALIZED"));
+    let mut later = start(&local, &file);
     sleep(Duration::from_secs(5));
     assert_eq!(empty.0.try_wait().unwrap(), None);
     drop(empty);
     local.succeed(&words("cluster up"), "");
     local.succeed(&words("append in"), "after");
     until(|| values() == "before,after,");
+    assert_eq!([&mut earlier, &mut later].map(|it| it.0.try_wait().unwrap()), [None, None]);
 }

@@ -44,6 +44,8 @@ fn may_pass(code: Code, outcome: Outcome, retriable: bool) -> bool {
     match code {
         // Another runner, or an operator, has changed a task.
         Code::Server(ErrorCode::KeyVersionConflict | ErrorCode::OffsetRegression) => true,
+        // The runner has started before its cluster, or while the nodes lack their volumes.
+        Code::Server(ErrorCode::NotInitialized) => true,
         // A topic's limit was lowered, which the runner reads again within seconds.
         Code::Server(ErrorCode::BatchTooLarge) => true,
         Code::Server(ErrorCode::GroupInstanceFenced) => false,
