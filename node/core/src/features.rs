@@ -15,7 +15,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{InvalidNameError, NodeVersion};
 
 /// The levels that this build reads and writes.
-pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(9) };
+pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(10) };
 
 /// Every level this build knows, from the first.
 pub const LEVELS: &[LevelNotes] = &[
@@ -62,6 +62,12 @@ pub const LEVELS: &[LevelNotes] = &[
         level: FeatureLevel(9),
         release: "0.4",
         adds: "tiered storage, backups and restores, recovery from one node",
+    },
+    LevelNotes {
+        level: FeatureLevel(10),
+        release: "0.4",
+        adds: "restores in one step, rehearsals, ancestors of topics, records that return from the \
+               object store, a new backup after a loss",
     },
 ];
 
@@ -144,6 +150,9 @@ impl FeatureLevel {
     pub const BLOCKS: FeatureLevel = FeatureLevel(8);
     /// The cluster may have an object store, for remote segments and backups.
     pub const OBJECT_STORE: FeatureLevel = FeatureLevel(9);
+    /// The metadata has the state of the backup and of restores, and the lineages of topics. The
+    /// tables' commands have times, and remote blocks can become local again.
+    pub const BACKUP_RECORD: FeatureLevel = FeatureLevel(10);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

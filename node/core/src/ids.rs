@@ -114,6 +114,17 @@ uuid_id! {
     TopicId
 }
 
+impl ProducerId {
+    /// Set in the ids that are hashes of idempotency keys. No allocated id has it.
+    pub const HASHED: u64 = 1 << 62;
+
+    /// Such an id means the same in every cluster.
+    #[must_use]
+    pub fn is_hashed(self) -> bool {
+        self.0 & Self::HASHED != 0
+    }
+}
+
 impl Default for Generation {
     /// Generation 0, which precedes every real generation.
     fn default() -> Generation {

@@ -40,6 +40,7 @@ pub mod metadata;
 pub mod partition;
 pub mod position;
 pub mod settings;
+pub mod stamp;
 pub mod time;
 pub mod time_ranges;
 pub mod topic_config;

@@ -201,6 +201,15 @@ pub const BLOCK_RECORDS_MAX: usize = 8_192;
 pub const ERASURES_OPEN_MAX: usize = 10_000;
 /// Complete erasures that the metadata remembers.
 pub const ERASURES_DONE_MAX: usize = 1_000;
+/// The digests of erased keys that wait for the backup's next round; further erasures are refused.
+pub const ERASED_KEYS_UNRECORDED_MAX: usize = 100_000;
+
+/// The earlier topics whose offsets a restored one remembers.
+pub const ANCESTORS_MAX: usize = 32;
+/// The folders of other backups whose stores the cluster remembers.
+pub const BACKUP_SOURCES_MAX: usize = 256;
+/// What the metadata keeps of a round's status, or of a job's failure.
+pub const BACKUP_NOTE_BYTES_MAX: usize = 1024 * 1024;
 /// Group ids stay below this, because the store keeps blocks under the higher ones.
 pub const GROUP_IDS_MAX: u32 = 1 << 30;
 /// An append of this size before compression, and half as many records, is not split in blocks.

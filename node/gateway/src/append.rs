@@ -24,7 +24,7 @@ use node_service::access::Meter;
 use node_service::error::{ApiError, Outcome};
 
 /// Set in producer ids that are hashes. The cluster counts its own from 0, and never gets there.
-const HASHED_PRODUCER: u64 = 1 << 62;
+const HASHED_PRODUCER: u64 = node_core::ids::ProducerId::HASHED;
 
 pub struct Append {
     pub records: Vec<AppendRecord>,

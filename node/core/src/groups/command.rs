@@ -14,8 +14,10 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{Generation, GroupName, MemberId, TopicName};
 use crate::limits::{
-    COMMIT_OFFSETS_MAX, GROUP_MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX, TRANSACTION_COMMANDS_MAX,
+    COMMIT_OFFSETS_MAX, ENTRY_BYTES_MAX, GROUP_MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX,
+    TRANSACTION_COMMANDS_MAX,
 };
+use crate::stamp;
 use crate::time::EntryTime;
 use crate::transactions::Command;
 
@@ -39,6 +41,8 @@ const KIND_RANGE_HEARTBEAT: u8 = 35;
 const KIND_EXPIRE_OFFSETS: u8 = 36;
 const KIND_TRANSACTIONS: u8 = 37;
 const KIND_STAGE: u8 = 38;
+/// Wraps a commit.
+const KIND_RESTORE: u8 = 39;
 
 /// The smallest encoded offset: no metadata, and a one-letter topic name.
 const OFFSET_BYTES_MIN: usize = 4 + 1 + 4 + 8 + 1;
@@ -92,6 +96,8 @@ pub enum GroupCommand {
         time: EntryTime,
     },
     Stage(StageOffsets),
+    /// Sets the offsets of topics that don't serve yet, whether the group has members or not.
+    Restore(CommitOffsets),
 }
 
 /// A member leaves its group.
@@ -244,6 +250,10 @@ impl GroupCommand {
                 writer.u8(KIND_STAGE);
                 stage.write(writer);
             }
+            GroupCommand::Restore(commit) => {
+                writer.u8(KIND_RESTORE);
+                writer.bytes(&GroupCommand::Commit(commit.clone()).encode());
+            }
         }
     }
 
@@ -259,6 +269,7 @@ impl GroupCommand {
             GroupCommand::Classic(_)
             | GroupCommand::DeleteOffsets(_)
             | GroupCommand::KafkaHeartbeat(_) => FeatureLevel::KAFKA,
+            GroupCommand::Restore(_) => FeatureLevel::BACKUP_RECORD,
             GroupCommand::TopicsRead { .. } => FeatureLevel::TOPICS_GROW,
             GroupCommand::Transactions { .. } | GroupCommand::Stage(_) => {
                 FeatureLevel::TRANSACTIONS
@@ -276,9 +287,10 @@ impl GroupCommand {
     /// Reads a payload. Where the error [needs a newer build](DecodeError::needs_newer_build), the
     /// replica must stop, not skip.
     pub fn decode(payload: Bytes) -> Result<GroupCommand, DecodeError> {
-        let mut reader = Reader::new("group command", payload);
+        let mut reader = Reader::new("group command", stamp::split(payload).1);
         reader.version(VERSION)?;
         let command = match reader.u8()? {
+            KIND_RESTORE => GroupCommand::read_restore(&mut reader)?,
             KIND_KAFKA_COMMIT => GroupCommand::read_kafka_commit(&mut reader)?,
             kind => GroupCommand::read(kind, &mut reader)?,
         };
@@ -323,6 +335,15 @@ impl GroupCommand {
         })
     }
 
+    fn read_restore(reader: &mut Reader) -> Result<GroupCommand, DecodeError> {
+        let commit = reader.bytes(ENTRY_BYTES_MAX)?;
+        let is_commit = matches!(commit[..], [VERSION, KIND_COMMIT | KIND_KAFKA_COMMIT, ..]);
+        match is_commit.then(|| GroupCommand::decode(commit)).transpose()? {
+            Some(GroupCommand::Commit(commit)) => Ok(GroupCommand::Restore(commit)),
+            _ => Err(reader.invalid("a restore of offsets without a commit")),
+        }
+    }
+
     fn read_kafka_commit(reader: &mut Reader) -> Result<GroupCommand, DecodeError> {
         let mut command = GroupCommand::read(reader.u8()?, reader)?;
         if let GroupCommand::Commit(commit)
@@ -343,7 +364,7 @@ impl GroupCommand {
     #[must_use]
     pub fn time(&self) -> EntryTime {
         match self {
-            GroupCommand::Commit(commit) => commit.time,
+            GroupCommand::Commit(commit) | GroupCommand::Restore(commit) => commit.time,
             GroupCommand::Delete { .. }
             | GroupCommand::DeleteOffsets(_)
             | GroupCommand::ForgetTopic { .. } => EntryTime::default(),

@@ -136,6 +136,7 @@ impl GroupTable {
         }
         match command {
             GroupCommand::Commit(commit) => self.commit(commit),
+            GroupCommand::Restore(commit) => self.store_offsets(commit, true),
             GroupCommand::Delete { group } => self.delete(group),
             GroupCommand::DeleteOffsets(delete) => self.delete_offsets(delete),
             GroupCommand::ForgetTopic { topic } => self.forget_topic(topic),

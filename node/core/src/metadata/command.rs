@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use super::{
-    AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic, Erase, ErasureReport,
-    MoreAddresses, NodeState, PlaceGroup, Recover, SigningKey,
+    AddPartitions, Assignment, BackupCommand, Configure, ConfigureTopic, CreateTopic, Erase,
+    EraseRelatives, ErasureReport, MoreAddresses, NodeState, PlaceGroup, Recover, RestoreCommand,
+    SigningKey,
 };
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -14,6 +15,7 @@ use crate::ids::{
     TopicId, TopicName,
 };
 use crate::limits::{CONFIG_CHANGES_MAX, GROUP_REPLICAS_MAX, NODES_MAX};
+use crate::stamp;
 use crate::topic_config::ConfigChange;
 
 const VERSION: u8 = 1;
@@ -52,6 +54,9 @@ const KIND_REPORT_ERASURES: u8 = 42;
 const KIND_INIT_SIGNING_KEY: u8 = 43;
 const KIND_SKIP_PRODUCER_IDS: u8 = 44;
 const KIND_RECOVER: u8 = 45;
+const KIND_ERASE_RELATIVES: u8 = 46;
+const KIND_BACKUP: u8 = 47;
+const KIND_RESTORE: u8 = 48;
 
 /// A command of the metadata group. Every command is idempotent, so it may be retried after an
 /// unknown outcome. The exception is harmless: a retry allocates another block of producer ids.
@@ -130,6 +135,12 @@ pub enum MetadataCommand {
     },
     /// Begins the erasure of a key.
     Erase(Erase),
+    /// Begins the erasure of a key in all topics that have or had one name.
+    EraseRelatives(EraseRelatives),
+    /// Changes what the cluster knows of its backup.
+    Backup(BackupCommand),
+    /// Begins or ends a restore.
+    Restore(Box<RestoreCommand>),
     /// Records how far a node is with erasures.
     ReportErasures(ErasureReport),
     /// Sets the key that signs tree heads, unless there is one.
@@ -203,6 +214,9 @@ impl MetadataCommand {
             MetadataCommand::SkipProducerIds { .. } | MetadataCommand::Recover(_) => {
                 FeatureLevel::OBJECT_STORE
             }
+            MetadataCommand::EraseRelatives(_)
+            | MetadataCommand::Backup(_)
+            | MetadataCommand::Restore(_) => FeatureLevel::BACKUP_RECORD,
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
             MetadataCommand::ChangeAccess(changes) => changes.known_since(),
             MetadataCommand::ConfigureTopic(configure)
@@ -267,6 +281,9 @@ impl MetadataCommand {
             MetadataCommand::InitSigningKey(_) => KIND_INIT_SIGNING_KEY,
             MetadataCommand::SkipProducerIds { .. } => KIND_SKIP_PRODUCER_IDS,
             MetadataCommand::Recover(_) => KIND_RECOVER,
+            MetadataCommand::EraseRelatives(_) => KIND_ERASE_RELATIVES,
+            MetadataCommand::Backup(_) => KIND_BACKUP,
+            MetadataCommand::Restore(_) => KIND_RESTORE,
         }
     }
 
@@ -332,13 +349,16 @@ impl MetadataCommand {
             MetadataCommand::InitSigningKey(key) => writer.raw(&key.0),
             MetadataCommand::SkipProducerIds { known_end } => writer.u64(*known_end),
             MetadataCommand::Recover(recover) => recover.write(writer),
+            MetadataCommand::EraseRelatives(erase) => erase.write(writer),
+            MetadataCommand::Backup(command) => command.write(writer),
+            MetadataCommand::Restore(command) => command.write(writer),
         }
     }
 
     /// Reads a payload. Where the error [needs a newer build](DecodeError::needs_newer_build), the
     /// replica must stop, not skip.
     pub fn decode(payload: Bytes) -> Result<MetadataCommand, DecodeError> {
-        let mut reader = Reader::new("metadata command", payload);
+        let mut reader = Reader::new("metadata command", stamp::split(payload).1);
         reader.version(VERSION)?;
         let kind = reader.u8()?;
         let command = MetadataCommand::read(kind, &mut reader)?;
@@ -418,6 +438,9 @@ impl MetadataCommand {
             KIND_INIT_SIGNING_KEY => MetadataCommand::InitSigningKey(SigningKey(reader.array()?)),
             KIND_SKIP_PRODUCER_IDS => MetadataCommand::SkipProducerIds { known_end: reader.u64()? },
             KIND_RECOVER => MetadataCommand::Recover(Recover::read(reader)?),
+            KIND_ERASE_RELATIVES => MetadataCommand::EraseRelatives(EraseRelatives::read(reader)?),
+            KIND_BACKUP => MetadataCommand::Backup(BackupCommand::read(reader)?),
+            KIND_RESTORE => MetadataCommand::Restore(RestoreCommand::read(reader)?.into()),
             kind => return Err(reader.unknown_kind(kind)),
         })
     }
@@ -429,25 +452,6 @@ fn read_creation(level: FeatureLevel, reader: &mut Reader) -> Result<MetadataCom
         return Err(reader.invalid("its settings are those of another level"));
     }
     Ok(MetadataCommand::CreateTopic(create))
-}
-
-impl PlaceGroup {
-    fn write(&self, writer: &mut Writer) {
-        self.group.write(writer);
-        for nodes in [&self.expected, &self.nodes] {
-            writer.list(nodes, GROUP_REPLICAS_MAX, |writer, node| node.write(writer));
-        }
-        writer.option(self.removal_of, |writer, node| node.write(writer));
-    }
-
-    fn read(reader: &mut Reader) -> Result<PlaceGroup, DecodeError> {
-        Ok(PlaceGroup {
-            group: GroupId::read(reader)?,
-            expected: reader.list(GROUP_REPLICAS_MAX, 16, NodeUuid::read)?,
-            nodes: reader.list(GROUP_REPLICAS_MAX, 16, NodeUuid::read)?,
-            removal_of: reader.option(NodeUuid::read)?,
-        })
-    }
 }
 
 impl Bootstrap {

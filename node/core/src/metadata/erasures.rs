@@ -7,10 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{MetadataOutcome, MetadataState};
+use super::{MetadataOutcome, MetadataState, TopicRecord};
 use crate::codec::{DecodeError, Reader, Writer};
+use crate::features::FeatureLevel;
 use crate::ids::{NodeUuid, TopicId, TopicName};
-use crate::limits::{ERASURES_DONE_MAX, ERASURES_OPEN_MAX};
+use crate::limits::{ERASED_KEYS_UNRECORDED_MAX, ERASURES_DONE_MAX, ERASURES_OPEN_MAX, GROUPS_MAX};
 use crate::partition::KeyDigest;
 
 /// By id, which counts from 1. The newest one is never forgotten.
@@ -23,7 +24,7 @@ pub struct Erase {
     pub topic_id: TopicId,
     /// Partitions that are added later are not affected.
     pub partitions: u32,
-    /// All zero once the erasure is complete.
+    /// All zero once the erasure is complete, and in one that only clears up after a restore.
     pub key: KeyDigest,
     pub requested_ms: u64,
     /// The time that it may take; 0 to hurry.
@@ -38,6 +39,25 @@ pub struct Erasure {
     pub removed_index: u64,
     pub swept: BTreeSet<NodeUuid>,
     pub done_ms: Option<u64>,
+}
+
+/// A request to erase a key in a topic and its [relatives](MetadataState::relatives).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EraseRelatives {
+    /// One for each, in their order. The command is refused if they have changed.
+    pub requests: Vec<Erase>,
+    /// The key's digest for each name of the first topic, with the [salt](super::salt_of_name).
+    pub names: Vec<(TopicId, KeyDigest)>,
+}
+
+/// What a restore must know of an erasure.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ErasedKey {
+    pub id: u64,
+    pub salt: TopicId,
+    pub digest: KeyDigest,
+    /// Those of the topic with this salt; `None` if it is the salt of a name.
+    pub partitions: Option<u32>,
 }
 
 /// A node's progress.
@@ -60,22 +80,76 @@ impl MetadataState {
         self.erasures.iter().filter(|(_, it)| it.done_ms.is_none()).map(|(id, it)| (*id, &**it))
     }
 
+    /// 0 before the first.
+    #[must_use]
+    pub fn erasure_id_last(&self) -> u64 {
+        self.erasures.last_key_value().map_or(0, |(id, _)| *id)
+    }
+
+    /// The keys of the open erasures, and those that no manifest has yet. Some are there twice.
+    pub fn erased_keys(&self) -> impl Iterator<Item = ErasedKey> {
+        let open = self.open_erasures().map(|(id, erasure)| self.erased_key(id, &erasure.request));
+        self.backup.unrecorded.iter().cloned().chain(open)
+    }
+
+    pub(super) fn erase_relatives(&mut self, erase: &EraseRelatives) -> MetadataOutcome {
+        let EraseRelatives { requests, names } = erase;
+        let Some(first) = requests.first() else { return MetadataOutcome::UnknownTopic };
+        if let Some((id, _)) = self.open_erasures().find(|(_, it)| it.request == *first) {
+            return MetadataOutcome::ErasureBegun { id };
+        }
+        let relatives = self.relatives(&first.topic).into_iter().map(|(_, topic)| topic.id);
+        if !relatives.eq(requests.iter().map(|request| request.topic_id)) {
+            return MetadataOutcome::SettingsStale;
+        }
+        if !self.has_room_for_erasures(requests.len(), names.len()) {
+            return MetadataOutcome::ErasuresFull;
+        }
+        let id = self.erasure_id_last() + 1;
+        for request in requests {
+            self.erase(request);
+        }
+        for (salt, digest) in names.iter().copied() {
+            self.keep_for_backup(ErasedKey { id, salt, digest, partitions: None });
+        }
+        MetadataOutcome::ErasureBegun { id }
+    }
+
     pub(super) fn erase(&mut self, request: &Erase) -> MetadataOutcome {
-        if self.topics.get(&request.topic).is_none_or(|topic| topic.id != request.topic_id) {
+        if self.any_topic(&request.topic).is_none_or(|topic| topic.id != request.topic_id) {
             return MetadataOutcome::UnknownTopic;
         }
         if let Some((id, _)) = self.open_erasures().find(|(_, it)| it.request == *request) {
             return MetadataOutcome::ErasureBegun { id };
         }
-        if self.open_erasures().count() >= ERASURES_OPEN_MAX {
+        if !self.has_room_for_erasures(1, 0) {
             return MetadataOutcome::ErasuresFull;
         }
-        let id = self.erasures.last_key_value().map_or(1, |(id, _)| id + 1);
+        let id = self.erasure_id_last() + 1;
         let (removed, swept) = Default::default();
         let erasure =
             Erasure { request: request.clone(), removed, removed_index: 0, swept, done_ms: None };
         Arc::make_mut(&mut self.erasures).insert(id, Arc::new(erasure));
+        self.keep_for_backup(self.erased_key(id, request));
         MetadataOutcome::ErasureBegun { id }
+    }
+
+    fn has_room_for_erasures(&self, topics: usize, names: usize) -> bool {
+        self.open_erasures().count() + topics <= ERASURES_OPEN_MAX
+            && self.backup.unrecorded.len() + topics + names <= ERASED_KEYS_UNRECORDED_MAX
+    }
+
+    fn erased_key(&self, id: u64, request: &Erase) -> ErasedKey {
+        let topic = self.any_topic(&request.topic).filter(|topic| topic.id == request.topic_id);
+        let salt = topic.map_or(request.topic_id, TopicRecord::salt);
+        ErasedKey { id, salt, digest: request.key, partitions: Some(request.partitions) }
+    }
+
+    /// An erasure in a deleted topic completes without the backup, and then forgets its key.
+    fn keep_for_backup(&mut self, key: ErasedKey) {
+        if self.level >= FeatureLevel::BACKUP_RECORD && self.settings.object_store().is_some() {
+            Arc::make_mut(&mut Arc::make_mut(&mut self.backup).unrecorded).push(key);
+        }
     }
 
     pub(super) fn report_erasures(
@@ -168,6 +242,40 @@ impl Erase {
             key: KeyDigest(reader.array()?),
             requested_ms: reader.u64()?,
             within_ms: reader.u64()?,
+        })
+    }
+}
+
+impl EraseRelatives {
+    pub(super) fn write(&self, writer: &mut Writer) {
+        writer.list(&self.requests, GROUPS_MAX, |writer, request| request.write(writer));
+        writer.list(&self.names, GROUPS_MAX + 1, |writer, (salt, digest)| {
+            salt.write(writer);
+            writer.raw(&digest.0);
+        });
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<EraseRelatives, DecodeError> {
+        let name = |reader: &mut Reader| Ok((TopicId::read(reader)?, KeyDigest(reader.array()?)));
+        let requests = reader.list(GROUPS_MAX, 56, Erase::read)?;
+        Ok(EraseRelatives { requests, names: reader.list(GROUPS_MAX + 1, 32, name)? })
+    }
+}
+
+impl ErasedKey {
+    pub(super) fn write(&self, writer: &mut Writer) {
+        writer.u64(self.id);
+        self.salt.write(writer);
+        writer.raw(&self.digest.0);
+        writer.option(self.partitions, Writer::u32);
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<ErasedKey, DecodeError> {
+        Ok(ErasedKey {
+            id: reader.u64()?,
+            salt: TopicId::read(reader)?,
+            digest: KeyDigest(reader.array()?),
+            partitions: reader.option(Reader::u32)?,
         })
     }
 }

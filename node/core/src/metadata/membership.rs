@@ -10,7 +10,7 @@ use super::{GroupKind, GroupRecord, MetadataOutcome, MetadataState, Replica};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{GroupId, NodeAddress, NodeUuid, RackName};
-use crate::limits::{METADATA_VOTERS_MAX, REMOVED_NODES_MAX};
+use crate::limits::{GROUP_REPLICAS_MAX, METADATA_VOTERS_MAX, REMOVED_NODES_MAX};
 
 /// A node's lifecycle state, as the operator set it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -164,7 +164,8 @@ impl MetadataState {
     fn update_replication_factor(&mut self, group: GroupId) {
         let kind = self.groups.get(&group).map(|group| group.kind);
         let Some(GroupKind::Partition { topic, .. }) = kind else { return };
-        let Some(record) = self.topics.values_mut().find(|record| record.id == topic) else {
+        let mut topics = self.topics.values_mut().chain(self.hidden.values_mut());
+        let Some(record) = topics.find(|record| record.id == topic) else {
             return;
         };
         let all = record.partitions.iter().filter_map(|id| self.groups.get(id));
@@ -346,6 +347,25 @@ impl PlacementError {
             4 => PlacementError::Node,
             5 => PlacementError::Count,
             kind => return Err(reader.unknown_kind(kind)),
+        })
+    }
+}
+
+impl PlaceGroup {
+    pub(super) fn write(&self, writer: &mut Writer) {
+        self.group.write(writer);
+        for nodes in [&self.expected, &self.nodes] {
+            writer.list(nodes, GROUP_REPLICAS_MAX, |writer, node| node.write(writer));
+        }
+        writer.option(self.removal_of, |writer, node| node.write(writer));
+    }
+
+    pub(super) fn read(reader: &mut Reader) -> Result<PlaceGroup, DecodeError> {
+        Ok(PlaceGroup {
+            group: GroupId::read(reader)?,
+            expected: reader.list(GROUP_REPLICAS_MAX, 16, NodeUuid::read)?,
+            nodes: reader.list(GROUP_REPLICAS_MAX, 16, NodeUuid::read)?,
+            removal_of: reader.option(NodeUuid::read)?,
         })
     }
 }

@@ -13,12 +13,15 @@
 //! - `levels`: the finalized feature level; `rebalance`: plans an even distribution;
 //! - `listeners`: additional addresses; `placement`: places new groups;
 //! - `erasures`: their progress; `signing_key`: the key of proofs;
+//! - `backup`: its folder, last round and jobs; `restores`: hidden topics; `lineage`: their origin;
 //! - `recovery`: the commands after the loss of a majority, or of a cluster;
 //! - `snapshot`: the encoding of the state.
 
+mod backup;
 mod command;
 mod erasures;
 mod levels;
+mod lineage;
 mod listeners;
 mod membership;
 mod moves;
@@ -27,6 +30,7 @@ mod outcome;
 pub mod placement;
 mod rebalance;
 mod recovery;
+mod restores;
 mod settings;
 mod signing_key;
 mod snapshot;
@@ -38,14 +42,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::backup::{BackupChange, BackupCommand, BackupRecord, Job, JobState, Source};
 pub use self::command::{Bootstrap, MetadataCommand, NodeSpec, RegisterNode};
-pub use self::erasures::{Erase, Erasure, ErasureReport, Erasures};
+pub use self::erasures::{Erase, EraseRelatives, ErasedKey, Erasure, ErasureReport, Erasures};
+pub use self::lineage::{Ancestor, Lineage, salt_of_name};
 pub use self::listeners::MoreAddresses;
 pub use self::membership::{NodeState, PlaceGroup, PlacementError};
 pub use self::moves::Move;
 pub use self::outcome::{InvalidBootstrapError, MetadataOutcome};
 pub use self::rebalance::{Change, rebalance};
 pub use self::recovery::Recover;
+pub use self::restores::{Restore, RestoreCommand, Restores};
 pub use self::signing_key::SigningKey;
 pub use self::topic_commands::{AddPartitions, Assignment, Configure, ConfigureTopic, CreateTopic};
 use crate::access::{Access, AccessChanges};
@@ -77,7 +84,11 @@ pub struct MetadataState {
     erasures: Arc<Erasures>,
     signing_key: Option<SigningKey>,
     settings: Settings,
+    backup: Arc<BackupRecord>,
+    restores: Arc<Restores>,
     topics: BTreeMap<TopicName, TopicRecord>,
+    /// Invariant: empty unless a restore runs, and no name is in `topics` too.
+    hidden: BTreeMap<TopicName, TopicRecord>,
     groups: BTreeMap<GroupId, GroupRecord>,
     /// The group id for the next new partition.
     group_next: GroupId,
@@ -118,6 +129,7 @@ pub struct TopicRecord {
     /// The Raft group of each partition, in order.
     pub partitions: Vec<GroupId>,
     pub created_at: EntryTime,
+    pub lineage: Arc<Lineage>,
 }
 
 /// A Raft group and the placement of its replicas.
@@ -174,7 +186,10 @@ impl Default for MetadataState {
             erasures: Arc::default(),
             signing_key: None,
             settings: Settings::default(),
+            backup: Arc::default(),
+            restores: Arc::default(),
             topics: BTreeMap::new(),
+            hidden: BTreeMap::new(),
             groups: BTreeMap::new(),
             group_next: GroupId::PARTITION_FIRST,
             replica_next: ReplicaId(1),
@@ -230,6 +245,9 @@ impl MetadataState {
                 self.set_kafka_address(*node, address.as_ref())
             }
             MetadataCommand::Erase(request) => self.erase(request),
+            MetadataCommand::EraseRelatives(erase) => self.erase_relatives(erase),
+            MetadataCommand::Backup(command) => self.change_backup(at.index, command),
+            MetadataCommand::Restore(command) => self.restore(command),
             MetadataCommand::ReportErasures(report) => self.report_erasures(at.index, report),
             MetadataCommand::InitSigningKey(key) => self.init_signing_key(*key),
             MetadataCommand::SkipProducerIds { known_end } => self.skip_producer_ids(*known_end),
@@ -318,7 +336,7 @@ impl MetadataState {
         self.members().find(|(_, node)| node.label == label)
     }
 
-    /// All topics by name.
+    /// The topics that serve, by name.
     #[must_use]
     pub fn topics(&self) -> &BTreeMap<TopicName, TopicRecord> {
         &self.topics

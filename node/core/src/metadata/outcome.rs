@@ -76,6 +76,8 @@ pub enum MetadataOutcome {
     ErasureBegun { id: u64 },
     /// The cluster has reached its limit of open erasures.
     ErasuresFull,
+    /// A restore that is not finished has a topic of this name.
+    TopicRestoring,
     /// One of the settings can only be set when the topic is created.
     SettingFixed,
     /// The topic is deleted; its replicas retire.
@@ -193,6 +195,7 @@ impl MetadataOutcome {
             | MetadataOutcome::SettingsStale
             | MetadataOutcome::SettingsFull
             | MetadataOutcome::ErasuresFull
+            | MetadataOutcome::TopicRestoring
             | MetadataOutcome::KeysStay => {}
             MetadataOutcome::AlreadyBootstrapped { cluster_id } => cluster_id.write(&mut writer),
             MetadataOutcome::InvalidBootstrap { fault } => fault.write(&mut writer),
@@ -293,6 +296,7 @@ impl MetadataOutcome {
             MetadataOutcome::SettingsFull => 50,
             MetadataOutcome::ErasureBegun { .. } => 60,
             MetadataOutcome::ErasuresFull => 61,
+            MetadataOutcome::TopicRestoring => 62,
         }
     }
 
@@ -354,6 +358,7 @@ impl MetadataOutcome {
             50 => MetadataOutcome::SettingsFull,
             60 => MetadataOutcome::ErasureBegun { id: reader.u64()? },
             61 => MetadataOutcome::ErasuresFull,
+            62 => MetadataOutcome::TopicRestoring,
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

@@ -2,11 +2,16 @@
 //! place of one that is restored from its backup.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use super::{MetadataOutcome, MetadataState, NodeState, Replica};
+use super::lineage::derived_uuid;
+use super::{
+    GroupKind, Lineage, MetadataOutcome, MetadataState, NodeState, Replica, Restore, Restores,
+};
+use crate::access::SYSTEM_TOPIC_IDS;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
-use crate::ids::{ClusterId, GroupId, NodeUuid, ReplicaId};
+use crate::ids::{ClusterId, GroupId, NodeUuid, ReplicaId, TopicId};
 use crate::limits::{GROUPS_MAX, OFFSET_MAX, REMOVED_NODES_MAX};
 
 /// More producer ids than a cluster gives out in the entries that are lost.
@@ -47,6 +52,11 @@ impl MetadataState {
             return MetadataOutcome::UnknownNode;
         };
         record.node_state = NodeState::Active;
+        // An earlier recovery has hidden topics that were serving.
+        if self.restores.running.as_ref().is_some_and(|restore| !restore.plan.is_empty()) {
+            self.cancel_restore();
+        }
+        self.topics.append(&mut self.hidden);
         let lost = self.nodes.extract_if(.., |node, _| node != survivor).map(|(node, _)| node);
         let lost = Vec::from_iter(lost.filter(|node| !self.removed.contains(node)));
         self.removed.extend(lost);
@@ -64,9 +74,43 @@ impl MetadataState {
             // Or a lost partition would be restored again, with the records erased since.
             topic.config.forget_restore();
         }
+        if self.level >= FeatureLevel::BACKUP_RECORD {
+            self.renew_topics(*cluster_id);
+            let store = self.settings.object_store().map(str::to_owned);
+            self.leave_folder(store.as_deref(), true);
+            Arc::make_mut(&mut self.backup).folder = None;
+        }
         self.cluster_id = Some(*cluster_id);
         self.level = self.level.max(FeatureLevel::OBJECT_STORE);
         self.skip_producer_ids(self.producer_next)
+    }
+
+    /// Gives each topic a new id, because the offsets of lost records are used again. The topics
+    /// are hidden until the survivor knows the ends of their partitions.
+    fn renew_topics(&mut self, cluster: ClusterId) {
+        self.hidden.extend(self.topics.extract_if(.., |_, it| !SYSTEM_TOPIC_IDS.contains(&it.id)));
+        let mut ids = BTreeMap::new();
+        for (name, topic) in &mut self.hidden {
+            let mut lineage = Lineage::after(name, topic, 0);
+            // A recovery that was never finished has left no records of its own.
+            if topic.lineage.ancestors.first().is_some_and(|parent| parent.ends.is_empty()) {
+                lineage.ancestors.remove(0);
+            }
+            lineage.salt = Some(topic.salt());
+            let id = TopicId(derived_uuid(&[cluster.0.as_bytes(), topic.id.0.as_bytes()]));
+            ids.insert(std::mem::replace(&mut topic.id, id), id);
+            topic.lineage = Arc::new(lineage);
+        }
+        let renew = |id: &mut TopicId| *id = ids.get(id).copied().unwrap_or(*id);
+        for group in self.groups.values_mut() {
+            if let GroupKind::Partition { topic, .. } = &mut group.kind {
+                renew(topic);
+            }
+        }
+        for erasure in Arc::make_mut(&mut self.erasures).values_mut() {
+            renew(&mut Arc::make_mut(erasure).request.topic_id);
+        }
+        self.restores = Arc::new(Restores { running: Some(Restore::default()), finished: vec![] });
     }
 }
 

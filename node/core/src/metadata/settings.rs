@@ -15,7 +15,7 @@ impl MetadataState {
     /// The stored size of all overrides, including those of topics.
     #[must_use]
     pub fn settings_bytes(&self) -> usize {
-        let of_topics = self.topics.values().map(|topic| topic.config.overrides.bytes());
+        let of_topics = self.all_topics().map(|(_, topic)| topic.config.overrides.bytes());
         of_topics.sum::<usize>() + self.settings.bytes()
     }
 
@@ -64,7 +64,9 @@ impl MetadataState {
         if let Err(refused) = self.may_configure(configure) {
             return refused;
         }
+        let store = self.settings.object_store().map(str::to_owned);
         self.settings.set(&configure.scope, configure.overrides.clone());
+        self.note_store_change(store.as_deref());
         MetadataOutcome::Configured
     }
 

@@ -1,13 +1,15 @@
 //! The snapshot encoding of the metadata group; see `docs/formats/checkpoints.md`.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::topic_commands::partitions_max;
 use super::{
-    GroupKind, GroupRecord, MetadataState, MoreAddresses, NodeRecord, NodeState, Replica,
-    SigningKey, TopicRecord,
+    BackupRecord, GroupKind, GroupRecord, Lineage, MetadataState, MoreAddresses, NodeRecord,
+    NodeState, Replica, Restores, SigningKey, TopicRecord,
 };
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -43,6 +45,9 @@ const SECTION_SETTINGS: u8 = 2;
 const SECTION_MORE_ADDRESSES: u8 = 3;
 const SECTION_ERASURES: u8 = 4;
 const SECTION_SIGNING_KEY: u8 = 5;
+const SECTION_BACKUP: u8 = 6;
+/// Restores, the lineages of topics, and which topics are hidden.
+const SECTION_RESTORES: u8 = 7;
 
 const KIND_METADATA: u8 = 1;
 const KIND_COORDINATOR: u8 = 2;
@@ -52,6 +57,15 @@ impl MetadataState {
     /// The whole state in one buffer; the same bytes on every replica.
     #[must_use]
     pub fn encode_snapshot(&self) -> Bytes {
+        let mut all = Cow::Borrowed(self);
+        if !self.hidden.is_empty() {
+            all.to_mut().topics.extend(self.hidden.clone());
+        }
+        all.encode()
+    }
+
+    /// `topics` must have the hidden ones too.
+    fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
         // Write the format of the finalized level, so that older builds can read it. Nothing is
         // lost: commands that set newer fields are not admitted at that level.
@@ -200,6 +214,19 @@ impl MetadataState {
             writer.u8(SECTION_SIGNING_KEY);
             writer.raw(&key.0);
         }
+        if *self.backup != BackupRecord::default() {
+            writer.u8(SECTION_BACKUP);
+            self.backup.write(writer);
+        }
+        let has_lineage = self.topics.values().any(|topic| !topic.lineage.ancestors.is_empty());
+        if has_lineage || *self.restores != Restores::default() {
+            writer.u8(SECTION_RESTORES);
+            self.restores.write(writer);
+            for (name, topic) in &self.topics {
+                topic.lineage.write(writer);
+                writer.bool(self.hidden.contains_key(name));
+            }
+        }
         writer.u8(SECTION_END);
     }
 
@@ -223,6 +250,16 @@ impl MetadataState {
                 }
                 SECTION_ERASURES => self.read_erasures(reader)?,
                 SECTION_SIGNING_KEY => self.signing_key = Some(SigningKey(reader.array()?)),
+                SECTION_BACKUP => self.backup = BackupRecord::read(reader)?.into(),
+                SECTION_RESTORES => {
+                    self.restores = Restores::read(reader)?.into();
+                    for (name, mut topic) in std::mem::take(&mut self.topics) {
+                        topic.lineage = Lineage::read(reader)?.into();
+                        let topics =
+                            if reader.bool()? { &mut self.hidden } else { &mut self.topics };
+                        topics.insert(name, topic);
+                    }
+                }
                 _ => return Err(reader.unknown_kind(tag)),
             }
             previous = tag;
@@ -269,7 +306,7 @@ impl MetadataState {
         if self.cluster_id.is_some() != self.groups.contains_key(&GroupId::METADATA) {
             return Err(reader.invalid("a cluster without metadata group, or the reverse"));
         }
-        let mut partitions = self.topics.values().flat_map(|topic| &topic.partitions);
+        let mut partitions = self.all_topics().flat_map(|(_, topic)| &topic.partitions);
         if !partitions.all(|partition| self.groups.contains_key(partition)) {
             return Err(reader.invalid("a topic's partition is missing"));
         }
@@ -350,6 +387,7 @@ impl TopicRecord {
             config: TopicConfig::read(reader)?,
             created_at: EntryTime(reader.u64()?),
             partitions: reader.list(partitions_max(), 4, GroupId::read)?,
+            lineage: Arc::default(),
         })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::TopicRecord;
 use super::placement::{Placement, replication_factor};
@@ -28,6 +29,9 @@ impl MetadataState {
     ) -> Result<u32, MetadataOutcome> {
         if let Some(topic) = self.topics.get(&create.name) {
             return Err(MetadataOutcome::TopicExists { id: topic.id });
+        }
+        if self.hidden.contains_key(&create.name) {
+            return Err(MetadataOutcome::TopicRestoring);
         }
         let wanted = create.partitions;
         if !(1..=TOPIC_PARTITIONS_MAX).contains(&wanted) {
@@ -65,6 +69,7 @@ impl MetadataState {
             config: create.config.clone(),
             partitions,
             created_at: create.time,
+            lineage: Arc::default(),
         };
         self.topics.insert(create.name.clone(), topic);
         MetadataOutcome::TopicCreated
@@ -149,6 +154,12 @@ impl MetadataState {
             return MetadataOutcome::UnknownTopic;
         }
         let topic = self.topics.remove(name).expect("it was just there");
+        self.forget_restore_of(id);
+        self.retire_topic(name, topic);
+        MetadataOutcome::TopicDeleted
+    }
+
+    pub(super) fn retire_topic(&mut self, name: &TopicName, topic: TopicRecord) {
         // Below that level snapshots can't store the name, and all replicas must have equal state.
         let known = self.level >= FeatureLevel::MEMBERSHIP;
         for partition in topic.partitions {
@@ -156,7 +167,6 @@ impl MetadataState {
             group.retiring.append(&mut group.replicas);
             group.topic_was = known.then(|| name.clone());
         }
-        MetadataOutcome::TopicDeleted
     }
 
     pub(super) fn settle(&mut self, id: GroupId, gone: &[ReplicaId]) -> MetadataOutcome {

@@ -58,8 +58,10 @@ impl ErasedKeys {
     /// Keeps hiding the keys, for a topic with another id in which erasures count from 1.
     pub(super) fn inherit(&mut self) {
         let (topic, keys) = (self.topic.take(), std::mem::take(&mut self.keys));
-        let ends = keys.into_iter().map(|(key, (_, end))| (key, end)).collect::<BTreeMap<_, _>>();
-        self.inherited.extend(topic.filter(|_| !ends.is_empty()).map(|topic| (topic, ends)));
+        if let Some(topic) = topic.filter(|_| !keys.is_empty()) {
+            let ends = keys.into_iter().map(|(key, (_, end))| (key, end));
+            self.inherited.entry(topic).or_default().extend(ends);
+        }
         self.id_last = 0;
     }
 

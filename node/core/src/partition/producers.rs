@@ -199,6 +199,12 @@ impl Producers {
         last.map_or(0, |last| last.base_offset + u64::from(last.record_count))
     }
 
+    /// Returns the others, which it forgets.
+    pub(super) fn retain(&mut self, stays: impl Fn(ProducerId) -> bool) -> Vec<ProducerId> {
+        self.by_last_use.retain(|(_, id)| stays(*id));
+        self.by_id.extract_if(.., |id, _| !stays(*id)).map(|(id, _)| id).collect()
+    }
+
     pub(super) fn get(&self, id: ProducerId) -> Option<&Producer> {
         self.by_id.get(&id)
     }

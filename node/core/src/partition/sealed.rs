@@ -12,7 +12,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quipu_proof::Frontier;
 
-use super::producers::Producers;
 use super::{Applied, CHECKPOINT_BYTES_MAX, Clean, CleanStep, ErasedKeys, PartitionState};
 use crate::blocks::{BlockIndex, RemoteSegment, read_frontier, write_frontier};
 use crate::codec::{DecodeError, Reader, Writer};
@@ -46,7 +45,7 @@ pub struct Sealed {
     pub frontier: Option<Frontier>,
     pub last_pass: PassResult,
     pub erased: Arc<ErasedKeys>,
-    /// Set from the first remote segment on, after which no local block is made.
+    /// Set while there may be a remote segment. No pass makes a local block meanwhile.
     pub remote: Option<Remote>,
 }
 
@@ -108,10 +107,10 @@ impl PartitionState {
         if clean.step == CleanStep::Checkpoint {
             (applied.checkpoint, applied.checkpoints_removed) = self.make_checkpoint(at);
         }
-        if clean.step == CleanStep::Restore {
-            applied.producers_removed = Vec::from_iter(self.producer_ids());
-            self.producers = Producers::default();
+        if let CleanStep::Restore { keeps_keys } = clean.step {
+            applied.producers_removed = self.producers.retain(|id| keeps_keys && id.is_hashed());
         }
+        let stored_from = self.retained().stored_from;
         let Some(sealed) = self.sealed_at(at) else { return (applied, false) };
         let is_current = clean.generation == sealed.generation;
         match &clean.step {
@@ -119,7 +118,7 @@ impl PartitionState {
             CleanStep::Erase { topic, keys } => {
                 Arc::make_mut(&mut sealed.erased).add(*topic, keys, next_offset);
             }
-            CleanStep::Restore => {
+            CleanStep::Restore { .. } => {
                 Arc::make_mut(&mut sealed.erased).inherit();
                 sealed.last_pass.erased_id_last = 0;
             }
@@ -138,6 +137,16 @@ impl PartitionState {
                 sealed.note_remote(segment, *is_copy);
                 sealed.bytes = sealed.bytes.saturating_sub(*replaced_bytes) + segment.data_bytes;
                 sealed.cover(segment.offsets.end, segment.has_pointers, frontier.as_ref());
+            }
+            CleanStep::Recall { block } => {
+                if !is_current || !sealed.recall(&block.index.offsets) {
+                    return (applied, false);
+                }
+            }
+            CleanStep::Localize { end, bytes } => {
+                if !is_current || !sealed.localize(*end, *bytes, stored_from) {
+                    return (applied, false);
+                }
             }
             CleanStep::Drop { end, dropped_bytes } => {
                 if !is_current || !(sealed.offsets.start..=next_offset).contains(end) {
@@ -218,6 +227,30 @@ impl Sealed {
         if frontier.map(Frontier::size) > self.frontier.as_ref().map(Frontier::size) {
             self.frontier = frontier.cloned();
         }
+    }
+
+    fn recall(&mut self, offsets: &Range<u64>) -> bool {
+        let is_sealed = self.offsets.start <= offsets.start && offsets.end <= self.offsets.end;
+        let Some(remote) = self.remote.as_mut().filter(|_| is_sealed) else { return false };
+        (remote.own_end, self.generation) = (remote.own_end.min(offsets.start), self.index);
+        true
+    }
+
+    /// Refused if the log, which begins at `stored_from`, lacks a record of the forgotten blocks.
+    fn localize(&mut self, end: u64, bytes: u64, stored_from: u64) -> bool {
+        let Some(remote) = self.remote else { return false };
+        let is_in_log = end >= remote.log_from.max(stored_from) && self.frontier.is_none();
+        if !(self.offsets.start..=self.offsets.end).contains(&end)
+            || (end < self.offsets.end && !is_in_log)
+        {
+            return false;
+        }
+        (self.offsets.end, self.bytes, self.remote, self.generation) =
+            (end, bytes, None, self.index);
+        self.lacks_pointers &= !self.offsets.is_empty();
+        // The log has the recalled blocks too, until a pass purges it.
+        self.last_pass.copied_bytes = bytes;
+        true
     }
 
     /// Call it BEFORE the offsets grow.

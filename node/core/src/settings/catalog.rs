@@ -120,7 +120,7 @@ pub(super) const SCRUB_RATE: Definition =
     stored("scrub.bytes.per.second", "20971520", Long(65_536))
         .effect("How fast a node reads when it scrubs in the background.");
 pub(super) const OBJECT_STORE: Definition = stored("object.store.url", "", Store)
-    .effect("The object store for the backup and for tiered topics. It can't be unset.");
+    .effect("The object store for the backup and for tiered topics.");
 pub(super) const BACKUP_INTERVAL: Definition = stored("backup.interval.ms", "20000", Long(100))
     .effect("How often the backup takes what is new.");
 pub(super) const BACKUP_WINDOW: Definition =

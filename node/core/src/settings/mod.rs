@@ -305,13 +305,6 @@ impl Settings {
                           consumer.session.timeout.ms";
             return Err(ConfigError::Conflict { reason });
         }
-        if *scope == Scope::Cluster
-            && self.object_store().is_some()
-            && next.object_store().is_none()
-        {
-            let reason = "object.store.url can't be unset: records may be in that store alone";
-            return Err(ConfigError::Conflict { reason });
-        }
         Ok(next.overrides(scope))
     }
 

@@ -3,7 +3,10 @@
 //! Each call of a producer has its own epoch. The first decision on an attempt holds, and at most
 //! one attempt of a call commits.
 
-use super::{AtomicCommit, Decision, Outcome, Owner, Refusal, Transaction, TransactionTable};
+use super::{
+    Action, AtomicCommit, Command, Decision, Outcome, Owner, Refusal, Session, Transaction,
+    TransactionTable,
+};
 use crate::ids::{GroupId, ProducerEpoch, ProducerId};
 use crate::limits::PRODUCERS_MAX;
 use crate::time::EntryTime;
@@ -19,6 +22,17 @@ pub(super) struct AtomicProducer {
 }
 
 impl TransactionTable {
+    /// The commands that give another table the committed appends of all idempotency keys.
+    pub fn idempotency_keys(&self) -> impl Iterator<Item = Command> {
+        self.atomic.iter().filter(|(id, _)| id.is_hashed()).filter_map(|(id, producer)| {
+            let session = Session { producer: *id, epoch: producer.epoch };
+            let number = producer.number_next.saturating_sub(1);
+            let commit = AtomicCommit { offsets: producer.committed.clone()?, horizon: u64::MAX };
+            let action = Action::Resolve { participants: Vec::new(), commit: Some(commit) };
+            Some(Command::Named(Transaction { id: None, session, number }, action))
+        })
+    }
+
     /// Commits an attempt if `commit` asks for it and it is undecided. Otherwise the participants
     /// get abort markers, unless the transaction is open or its commit is being delivered.
     pub(crate) fn resolve(

@@ -187,6 +187,10 @@ impl ApiError {
                      `quipu cluster health`"
                 ),
             ),
+            MetadataOutcome::TopicRestoring => Self::new(
+                ErrorCode::TimedOut,
+                format!("a topic {topic} is being restored; see `quipu backup status`"),
+            ),
             MetadataOutcome::InvalidReplication { wanted, nodes } => {
                 let message = format!(
                     "replication factor {wanted} is not possible: it is 1, 3 or 5, and no more \
@@ -223,7 +227,8 @@ impl ApiError {
             )),
             MetadataOutcome::ErasuresFull => Self::invalid(format!(
                 "the table of erasures is full: a cluster has at most {ERASURES_OPEN_MAX} open \
-                 ones; see `quipu erasures`, and lower erase.within.ms"
+                 ones, and few that the backup lacks; see `quipu erasures` and `quipu backup \
+                 status`, and lower erase.within.ms"
             )),
             MetadataOutcome::NotBootstrapped => Self::not_leader("the metadata", None),
             MetadataOutcome::LevelTooLow { needed } => Self::level_too_low(needed),

@@ -18,9 +18,13 @@ const STEP_DROP: u8 = 4;
 const STEP_FINISH: u8 = 5;
 const STEP_STORE: u8 = 6;
 const STEP_RESTORE: u8 = 7;
+const STEP_RESTORE_WITH_KEYS: u8 = 8;
+const STEP_RECALL: u8 = 9;
+const STEP_LOCALIZE: u8 = 10;
 
 /// Known since [`BLOCKS`](crate::features::FeatureLevel::BLOCKS); `Store` and `Restore` since
-/// [`OBJECT_STORE`](crate::features::FeatureLevel::OBJECT_STORE).
+/// [`OBJECT_STORE`](crate::features::FeatureLevel::OBJECT_STORE); `Recall`, `Localize` and
+/// `keeps_keys` since [`BACKUP_RECORD`](crate::features::FeatureLevel::BACKUP_RECORD).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Clean {
     /// The leader's clock when it proposed the command.
@@ -53,7 +57,15 @@ pub enum CleanStep {
     },
     /// Ends the entries that come from a backup of another topic: forgets that one's producers,
     /// and takes over its erasures.
-    Restore,
+    Restore {
+        /// The producers that stand for idempotency keys stay.
+        keeps_keys: bool,
+    },
+    /// Stores a block of a remote segment on the replicas. The segment stays until its last block.
+    Recall { block: Box<Block> },
+    /// Ends the use of the object store: the blocks below `end` are local and have that size, and
+    /// the log has the records of the later ones, which are forgotten.
+    Localize { end: u64, bytes: u64 },
 }
 
 impl Clean {
@@ -98,7 +110,17 @@ impl Clean {
                 writer.bool(*is_copy);
                 writer.bytes(&segment.encode());
             }
-            CleanStep::Restore => writer.u8(STEP_RESTORE),
+            CleanStep::Restore { keeps_keys: false } => writer.u8(STEP_RESTORE),
+            CleanStep::Restore { keeps_keys: true } => writer.u8(STEP_RESTORE_WITH_KEYS),
+            CleanStep::Recall { block } => {
+                writer.u8(STEP_RECALL);
+                block.write(&mut writer);
+            }
+            CleanStep::Localize { end, bytes } => {
+                writer.u8(STEP_LOCALIZE);
+                writer.u64(*end);
+                writer.u64(*bytes);
+            }
         }
         writer.finish()
     }
@@ -129,7 +151,10 @@ impl Clean {
                 is_copy: reader.bool()?,
                 segment: Box::new(RemoteSegment::decode(reader.bytes(ENTRY_BYTES_MAX)?)?),
             },
-            STEP_RESTORE => CleanStep::Restore,
+            STEP_RESTORE => CleanStep::Restore { keeps_keys: false },
+            STEP_RESTORE_WITH_KEYS => CleanStep::Restore { keeps_keys: true },
+            STEP_RECALL => CleanStep::Recall { block: Box::new(Block::read(reader)?) },
+            STEP_LOCALIZE => CleanStep::Localize { end: reader.u64()?, bytes: reader.u64()? },
             step => return Err(reader.unknown_kind(step)),
         };
         Ok(Clean { time, generation, step })

@@ -239,7 +239,7 @@ impl Seed<'_> {
             .chunks(ERASURES_OPEN_MAX)
             .map(|keys| CleanStep::Erase { topic: TopicId(topic), keys: keys.to_vec() });
         let steps = steps
-            .chain([CleanStep::Restore])
+            .chain([CleanStep::Restore { keeps_keys: false }])
             .map(|step| Clean { time, generation: 0, step }.encode());
         Ok(markers.chain(steps).collect())
     }

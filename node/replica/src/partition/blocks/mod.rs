@@ -74,11 +74,14 @@ impl BlockStore {
                 table.delete(segment.offsets.start..segment.offsets.end.min(end_before), rows);
                 put_segment(*table, segment, rows);
             }
+            // The row of a segment has the key of its last block.
+            CleanStep::Recall { block } => put(*table, block, rows),
+            CleanStep::Localize { end, .. } => table.delete(*end..end_before, rows),
             CleanStep::Drop { end, .. } => table.delete(0..*end, rows),
             CleanStep::Checkpoint
             | CleanStep::Erase { .. }
             | CleanStep::Finish { .. }
-            | CleanStep::Restore => return,
+            | CleanStep::Restore { .. } => return,
         }
         *generation = index;
     }
