@@ -1,24 +1,33 @@
 //! The object store in which a cluster keeps its backup and its remote segments.
 //!
-//! [`ObjectStore`] is what a store must do, and what a simulation replaces; `cloud` has the real
+//! [`ObjectStore`] is what a store must do, and what a simulation replaces; [`open`] gives the real
 //! ones. [`Store`] adds the deadlines. What the objects contain is in `node-backup`.
+//!
+//! - `deadline`: how long a request may take.
+//! - `directory`, `cloud`: the real stores. `settings`: which one a URL and the environment name.
+//! - `client`: the HTTP client of `cloud`. `reason`: the text of its errors.
+//! - `profile`: AWS's shared files.
 
+mod client;
 mod cloud;
+mod deadline;
+mod directory;
 mod profile;
+mod reason;
+mod settings;
+#[cfg(test)]
+mod tests;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 
-pub use self::cloud::open;
+pub use self::settings::open;
 
-/// For one request with its retries, and for each page of a listing.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Objects that one request deletes, which is S3's limit.
 const DELETIONS_AT_ONCE: usize = 1_000;
 
@@ -27,14 +36,21 @@ pub type StoreResult<T> = Result<T, StoreError>;
 /// Names are paths with `/`. An object appears whole, and is then in every read and listing.
 pub trait ObjectStore: Send + Sync {
     fn put(&self, name: &str, parts: Vec<Bytes>, mode: PutMode) -> BoxFuture<'_, StoreResult<()>>;
-    /// All of the object, or a range that is not empty.
+    /// All of the object, or a range that is not empty. If the object ends before the range does,
+    /// the result is fewer bytes or [`StoreError::CutShort`].
     fn get(&self, name: &str, range: Option<Range<u64>>) -> BoxFuture<'_, StoreResult<Bytes>>;
-    /// The names of all objects below a folder, in any order.
+    /// The names of all objects below a folder, in any order. The remains of an unfinished upload
+    /// of `NAME` may be among them as `NAME#…`, and can be deleted by that name.
     fn list(&self, folder: &str) -> BoxStream<'static, StoreResult<String>>;
     /// The folders at the top.
     fn folders(&self) -> BoxFuture<'_, StoreResult<Vec<String>>>;
-    /// An object that is gone already is no error.
+    /// Tries all names, and returns the first error. An object that is gone already is no error.
     fn delete(&self, names: Vec<String>) -> BoxFuture<'_, StoreResult<()>>;
+    /// Whether the answer to an upload has shown that the bucket keeps deleted objects as old
+    /// versions. `false` proves nothing: soft deletion and Google's versioning do not show.
+    fn keeps_deleted(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -51,6 +67,9 @@ pub enum StoreError {
     NotFound(String),
     #[error("the object store has an object {0} already")]
     Exists(String),
+    /// The store works, but the object ends before the range that was asked for.
+    #[error("the object {0} in the object store is cut short")]
+    CutShort(String),
     /// The outcome is unknown: an upload may still complete.
     #[error("the object store has failed: {0}")]
     Failed(String),
@@ -83,20 +102,20 @@ impl Store {
 
     pub async fn put(&self, name: &str, parts: Vec<Bytes>, mode: PutMode) -> StoreResult<()> {
         let bytes = parts.iter().map(Bytes::len).sum();
-        self.request(self.objects.put(name, parts, mode), |()| (bytes, 0)).await
+        self.request(name, self.objects.put(name, parts, mode), |()| (bytes, 0)).await
     }
 
     pub async fn get(&self, name: &str) -> StoreResult<Bytes> {
-        self.request(self.objects.get(name, None), |bytes| (0, bytes.len())).await
+        self.request(name, self.objects.get(name, None), |bytes| (0, bytes.len())).await
     }
 
-    /// Fails if the object ends within the range.
+    /// Fails with [`StoreError::CutShort`] if the object ends before the range does.
     pub async fn get_range(&self, name: &str, range: Range<u64>) -> StoreResult<Bytes> {
         let wanted = range.end.saturating_sub(range.start);
         let read = self.objects.get(name, Some(range));
-        let bytes = self.request(read, |bytes| (0, bytes.len())).await?;
+        let bytes = self.request(name, read, |bytes| (0, bytes.len())).await?;
         if bytes.len() as u64 != wanted {
-            return Err(StoreError::Failed(format!("the object {name} is cut short")));
+            return Err(StoreError::CutShort(name.to_owned()));
         }
         Ok(bytes)
     }
@@ -110,7 +129,7 @@ impl Store {
         let (mut pages, mut kept) = (self.objects.list(folder).try_chunks(1_000), Vec::new());
         loop {
             let page = async { pages.next().await.transpose().map_err(|error| error.1) };
-            let page = self.request(Box::pin(page), |_| (0, 0)).await?.unwrap_or_default();
+            let page = self.request(folder, Box::pin(page), |_| (0, 0)).await?.unwrap_or_default();
             let is_last = page.len() < 1_000;
             kept.extend(page.into_iter().filter_map(&mut keep));
             if is_last {
@@ -120,23 +139,35 @@ impl Store {
     }
 
     pub async fn folders(&self) -> StoreResult<Vec<String>> {
-        self.request(self.objects.folders(), |_| (0, 0)).await
+        self.request("its folders", self.objects.folders(), |_| (0, 0)).await
     }
 
+    /// Tries all names, and returns the first error, which names its object.
     pub async fn delete(&self, names: &[String]) -> StoreResult<()> {
+        let mut first = Ok(());
         for names in names.chunks(DELETIONS_AT_ONCE) {
-            self.request(self.objects.delete(names.to_vec()), |()| (0, 0)).await?;
+            let deletion = self.objects.delete(names.to_vec());
+            first = first.and(self.request(&names[0], deletion, |()| (0, 0)).await);
         }
-        Ok(())
+        first
+    }
+
+    /// See [`ObjectStore::keeps_deleted`].
+    #[must_use]
+    pub fn keeps_deleted(&self) -> bool {
+        self.objects.keeps_deleted()
     }
 
     async fn request<T>(
         &self,
+        subject: &str,
         request: BoxFuture<'_, StoreResult<T>>,
         bytes: impl FnOnce(&T) -> (usize, usize),
     ) -> StoreResult<T> {
-        let late = |_| Err(StoreError::Failed(format!("no answer within {REQUEST_TIMEOUT:?}")));
-        let result = tokio::time::timeout(REQUEST_TIMEOUT, request).await.unwrap_or_else(late);
+        let result = deadline::watch(request).await.unwrap_or_else(|waited| {
+            let seconds = waited.as_secs();
+            Err(StoreError::Failed(format!("no answer within {seconds}s for {subject}")))
+        });
         let (sent_bytes, received_bytes) = result.as_ref().map_or((0, 0), bytes);
         (self.observe)(match &result {
             Err(error @ StoreError::Failed(_)) => Observed::Failed(error),
