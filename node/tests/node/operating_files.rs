@@ -37,6 +37,11 @@ fn the_unit_waits_for_a_stop_and_does_not_restart_after_a_usage_error() {
 }
 
 #[test]
+fn the_unit_closes_the_data_to_other_users() {
+    assert_eq!((unit_value("StateDirectoryMode"), unit_value("UMask")), ("0700", "0077"));
+}
+
+#[test]
 fn the_settings_beside_the_unit_are_taken() {
     let lines = UNIT_PAGE.lines().map(str::trim).filter(|line| line.starts_with("QUIPUD_"));
     let settings = lines.filter_map(|line| line.split_once('='));

@@ -26,6 +26,7 @@ mod wal;
 mod wal_archive;
 
 use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -54,6 +55,10 @@ use super::{
 
 /// A temporary file that tests for direct I/O while a store is opened.
 const DIRECT_IO_PROBE: &str = "direct-io-probe";
+
+/// A new data directory is closed to other users: it has all records and the password hashes. One
+/// that exists keeps the mode that the operator gave it.
+const DIRECTORY_MODE: u32 = 0o700;
 
 /// The longest wait for RocksDB's background jobs: ten seconds.
 const JOBS_WAIT_MICROS_MAX: u64 = 10_000_000;
@@ -95,7 +100,8 @@ impl RocksEngine {
     /// [`StorageError::InUse`] while another process has it open, and [`StorageError::Damaged`] if
     /// it does not open cleanly.
     pub fn open(path: &Path, options: RocksOptions) -> Result<Self, StorageError> {
-        fs::create_dir_all(path).map_err(|error| io_error("creating", path, error))?;
+        let created = fs::DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(path);
+        created.map_err(|error| io_error("creating", path, error))?;
         let lock = DirectoryLock::take(path)?;
         let db = Self::open_database(path, options, files::classify(path)?)?;
         let found = db.latest_sequence_number();

@@ -469,3 +469,17 @@ fn a_row_is_cached_until_it_is_flushed_and_again_once_it_was_read() {
     assert_eq!(engine.get(Space::State, &key), Ok(Some(value.clone())));
     assert_eq!(engine.cached_row(&key), Some(value));
 }
+
+#[test]
+fn a_new_data_directory_is_closed_to_other_users_and_an_existing_one_keeps_its_mode() {
+    use std::os::unix::fs::PermissionsExt as _;
+    let parent = directory();
+    let path = parent.path().join("data");
+    let mode_after_opening = || {
+        drop(opened(&path));
+        fs::metadata(&path).unwrap().permissions().mode() & 0o777
+    };
+    assert_eq!(mode_after_opening(), 0o700);
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o750)).unwrap();
+    assert_eq!(mode_after_opening(), 0o750);
+}
