@@ -50,7 +50,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let latency = ["DescribeLatencyResponse", "NodeLatency", "TargetLatency", "FlowLatency"];
     let integrity = ["DescribeIntegrityResponse", "NodeIntegrity", "Scrub", "Erasure"];
     let backup = ["BackupStatus", "TopicStorage", "DeletedTopic", "RestoreProgress"];
-    for as_json in [latency, integrity, backup].concat() {
+    let faults = ["BackupGap", "BackupFailure"];
+    for as_json in [&latency[..], &integrity, &backup, &faults].concat() {
         config.type_attribute(as_json, "#[derive(serde::Serialize)]");
     }
     // Sorted maps give a message the same bytes in every run of a simulation.

@@ -149,7 +149,8 @@ pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};
 pub use quipu_batch::{Envelope, Header, ProducerIdentity, RecordView};
 pub use quipu_event as event;
 pub use quipu_proto::v1::{
-    BackupStatus, DescribeIntegrityResponse, Erasure, ProveRequest, RestoreProgress, RestoreRequest,
+    BackupGap, BackupStatus, DescribeIntegrityResponse, Erasure, ProveRequest, RestoreOptions,
+    RestoreProgress, RestoreRequest,
 };
 pub use quipu_secure::Secret;
 pub use read::{FetchOptions, Fetched, Offsets, Position, ReadLevel};

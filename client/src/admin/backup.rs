@@ -1,6 +1,6 @@
 //! Backups and restores. They need feature level 9, and the cluster's `object.store.url`.
 
-use quipu_proto::v1::{self, BackupStatus, RestoreProgress, RestoreRequest};
+use quipu_proto::v1::{self, BackupStatus, RestoreOptions, RestoreProgress, RestoreRequest};
 
 use super::{Admin, AdminError, Idempotency};
 use crate::calls::Target;
@@ -30,14 +30,46 @@ impl Admin {
         .await
     }
 
-    /// Begins or resumes a restore, and returns its progress. Repeat the call until that is `done`;
-    /// a restore that nobody asks for pauses after 30 seconds.
+    /// Begins or resumes a restore, and returns its progress. Repeat the call until that is `done`.
+    /// Once the restore has checked its objects, it goes on without the caller.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` if the backup lacks the topic or the moment, or a topic is in the way.
+    /// `INVALID_ARGUMENT` if the backup lacks the topic, the moment or an object, or a topic is in
+    /// the way.
     pub async fn restore(&self, request: &RestoreRequest) -> Result<RestoreProgress, AdminError> {
         self.call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
             admin.restore(request.clone()).await
+        })
+        .await
+    }
+
+    /// Like [`restore`](Self::restore), with options. Those need feature level 10.
+    ///
+    /// # Errors
+    /// As for `restore`.
+    pub async fn restore_with(
+        &self,
+        request: &RestoreRequest,
+        options: &RestoreOptions,
+    ) -> Result<RestoreProgress, AdminError> {
+        if *options == RestoreOptions::default() {
+            return self.restore(request).await;
+        }
+        self.call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
+            let (request, options) = (Some(request.clone()), Some(options.clone()));
+            admin.restore_with(v1::RestoreWithRequest { request, options }).await
+        })
+        .await
+    }
+
+    /// Begins a new backup of what the nodes have, in a new folder of `store`. The moments of the
+    /// backup so far are no longer offered. Needs feature level 10.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the store can't be used.
+    pub async fn begin_backup(&self, store: &str) -> Result<BackupStatus, AdminError> {
+        self.call(Target::Any, Idempotency::NotIdempotent, |mut admin| async move {
+            admin.begin_backup(v1::BeginBackupRequest { store: store.to_owned() }).await
         })
         .await
     }

@@ -286,15 +286,28 @@ impl Admin {
     /// [`AdminError::UnknownTopic`]. After an unknown outcome, appends may still be acknowledged
     /// and then lost; call again to learn when the deletion is complete.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), AdminError> {
+        self.delete_topic_with_warning(topic).await.map(drop)
+    }
+
+    /// Like [`delete_topic`](Self::delete_topic). Returns a warning if the cluster's backup may
+    /// lack the topic's last records.
+    ///
+    /// # Errors
+    /// As for `delete_topic`.
+    pub async fn delete_topic_with_warning(
+        &self,
+        topic: &str,
+    ) -> Result<Option<String>, AdminError> {
         let request = v1::DeleteTopicRequest { topic: topic.to_owned() };
-        self.call(Target::Metadata, Idempotency::NotIdempotent, |mut admin| {
-            let request = request.clone();
-            async move { admin.delete_topic(request).await }
-        })
-        .await
-        .map_err(|error| about_topic(topic, error))?;
+        let deleted = self
+            .call(Target::Metadata, Idempotency::NotIdempotent, |mut admin| {
+                let request = request.clone();
+                async move { admin.delete_topic(request).await }
+            })
+            .await
+            .map_err(|error| about_topic(topic, error))?;
         self.client.shared.routing().forget_topic(topic);
-        Ok(())
+        Ok(Some(deleted.warning).filter(|warning| !warning.is_empty()))
     }
 
     /// Permanently deletes a partition's records below offset `before`, or all of them for `None`.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quipu_query::position::Position;
 
-use super::values::duration;
+use super::values::{Setting, duration};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum BackupCommand {
@@ -14,7 +14,12 @@ pub(crate) enum BackupCommand {
         /// local cluster: objects in its folder]
         #[arg(value_parser = store)]
         store: Option<String>,
+        /// Begin a new backup of what the nodes have, such as after the loss of the store
+        #[arg(long)]
+        anew: bool,
     },
+    /// End the backup; no topic may be tiered, and the objects stay until you delete them
+    Disable,
     /// Show the moments that can be restored, and each topic's bytes in the store
     Status,
     /// Wait until the backup has all that is acknowledged now
@@ -39,7 +44,7 @@ pub(crate) enum BackupCommand {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RestoreArgs {
-    /// The object store; a new cluster takes it as its own [default: that of the cluster]
+    /// The object store; a cluster without one takes it as its own [default: that of the cluster]
     #[arg(long, value_name = "STORE", value_parser = store)]
     pub(crate) from: Option<String>,
     /// The moment, such as 2026-12-31T09:30:00Z or -10m [default: the newest in the backup]
@@ -54,6 +59,30 @@ pub(crate) struct RestoreArgs {
     /// The cluster whose backup is read, if the store has several; the start of its id is enough
     #[arg(long, value_name = "ID")]
     pub(crate) cluster: Option<String>,
+    /// Leave a topic out of the cluster's restore (repeatable)
+    #[arg(long, value_name = "TOPIC", conflicts_with = "topic")]
+    pub(crate) without: Vec<String>,
+    /// A setting that the restored topics get instead of their own (repeatable)
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(crate) set: Vec<Setting>,
+    /// Only read the store, and leave the cluster that it belongs to alone
+    #[arg(long)]
+    pub(crate) rehearse: bool,
+    /// Fence the old cluster also if this one has another store
+    #[arg(long, conflicts_with_all = ["rehearse", "topic"])]
+    pub(crate) take_over: bool,
+    /// Check the backup and say what would be restored, but change nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Look for the objects with records, but don't read them before the restore
+    #[arg(long)]
+    pub(crate) quick: bool,
+    /// End the running restore, and delete its topics
+    #[arg(long, conflicts_with_all = ["from", "at", "topic", "cluster", "without", "set", "dry_run"])]
+    pub(crate) cancel: bool,
+    /// Don't ask before the old cluster is fenced
+    #[arg(long, short)]
+    pub(crate) yes: bool,
 }
 
 /// A path becomes absolute, because the nodes have another working directory.

@@ -1,29 +1,31 @@
-//! `quipu backup` and `quipu restore`.
+//! `quipu backup`.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use node_backup::{Backup, Moment};
+use node_backup::{Backup, Moment, Verified};
 use node_objects::Store;
 use quipu_client::Admin;
-use quipu_proto::v1::{BackupStatus, RestoreProgress, RestoreRequest};
+use quipu_proto::v1::{BackupGap, BackupStatus};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::args::{BackupCommand, GlobalArgs, RestoreArgs};
+use crate::args::{BackupCommand, GlobalArgs};
 use crate::commands::{cluster_dir, connect, is_json};
 use crate::failure::usage;
 use crate::output::table::Column::{Number, Text};
 use crate::output::table::{bytes, table};
 use crate::output::{live, note, print, print_json, print_line};
 
+const STORE: &str = "object.store.url";
 const POLL: Duration = Duration::from_millis(250);
 /// How often a wait says what it waits for, where no progress bar does.
 const SILENT: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(global: &GlobalArgs, command: BackupCommand) -> anyhow::Result<()> {
     match command {
-        BackupCommand::Enable { store } => enable(global, store).await,
+        BackupCommand::Enable { store, anew } => enable(global, store, anew).await,
+        BackupCommand::Disable => disable(global).await,
         BackupCommand::Status => {
             show(global, &connect(global).await?.admin().backup_status().await?)
         }
@@ -31,6 +33,7 @@ pub(super) async fn run(global: &GlobalArgs, command: BackupCommand) -> anyhow::
             let status = catch_up(&connect(global).await?.admin(), within).await?;
             match status.through_ms.filter(|_| !is_json(global)) {
                 Some(ms) => {
+                    status.warnings.iter().for_each(|warning| note(warning));
                     print_line(&format!("the backup has everything through {}", Moment(ms)))
                 }
                 None => print_json(&status),
@@ -42,48 +45,32 @@ pub(super) async fn run(global: &GlobalArgs, command: BackupCommand) -> anyhow::
     }
 }
 
-pub(super) async fn restore(global: &GlobalArgs, args: RestoreArgs) -> anyhow::Result<()> {
-    let RestoreArgs { from, at, topic, new_name, cluster } = args;
-    let [store, topic, new_name, cluster_id] =
-        [from, topic, new_name, cluster].map(Option::unwrap_or_default);
-    let request = RestoreRequest { store, cluster_id, at_ms: at, topic, new_name };
-    let (admin, bar) = (connect(global).await?.admin(), live::progress(None));
-    let mut told_at = Instant::now();
-    note("restoring; if this is interrupted, the same command goes on");
-    let progress = loop {
-        let progress = admin.restore(&request).await?;
-        if progress.done {
-            break progress;
-        }
-        let RestoreProgress { at_ms, partitions, partitions_serving, .. } = progress;
-        let text = match at_ms {
-            0 => "reading the backup".to_owned(),
-            _ => format!("{partitions_serving} of {partitions} partitions serve"),
-        };
-        if bar.is_hidden() && told_at.elapsed() > SILENT {
-            note(&format!("{text}; `quipu cluster health` says what holds a partition up"));
-            told_at = Instant::now();
-        }
-        bar.set_message(text);
-        sleep(POLL).await;
-    };
-    bar.finish_and_clear();
-    if is_json(global) {
-        return print_json(&progress);
+/// Says after a removal that a restore would undo it, if the backup is behind. A user who may not
+/// describe the cluster is told nothing.
+pub(super) async fn note_if_behind(global: &GlobalArgs) {
+    let status = async { anyhow::Ok(connect(global).await?.admin().backup_status().await?) };
+    let status = timeout(POLL * 4, status).await.ok().and_then(Result::ok).unwrap_or_default();
+    if let Some(problem) = status.problems.first() {
+        note(&format!("the backup may lack this change, so a restore would undo it: {problem}"));
     }
-    progress.notes.iter().for_each(|text| note(text));
-    let RestoreProgress { at_ms, topics, partitions, groups, .. } = progress;
-    let (what, count) = match &topics[..] {
-        [topic] if !request.topic.is_empty() => (format!("topic {topic}"), String::new()),
-        topics => ("the cluster".to_owned(), format!("topics: {}, ", topics.len())),
-    };
-    print_line(&format!(
-        "restored {what} as of {}; {count}partitions: {partitions}, groups: {groups}",
-        Moment(at_ms)
-    ))
 }
 
-async fn enable(global: &GlobalArgs, store: Option<String>) -> anyhow::Result<()> {
+async fn disable(global: &GlobalArgs) -> anyhow::Result<()> {
+    let admin = connect(global).await?.admin();
+    let status = admin.backup_status().await?;
+    admin.alter_cluster_settings([(STORE.to_owned(), String::new())]).await?;
+    match status.store.as_str() {
+        _ if is_json(global) => print_json(&json!({ "store": "" })),
+        "" => print_line("this cluster has no backup"),
+        store => print_line(&format!(
+            "the backup has ended; later erasures don't reach {store}/{}, so delete it once you \
+             need none of its moments",
+            status.folder
+        )),
+    }
+}
+
+async fn enable(global: &GlobalArgs, store: Option<String>, anew: bool) -> anyhow::Result<()> {
     let dir = cluster_dir(global);
     let store = match store {
         Some(store) => store,
@@ -93,7 +80,15 @@ async fn enable(global: &GlobalArgs, store: Option<String>) -> anyhow::Result<()
         None => return usage("name the object store, such as s3://BUCKET/FOLDER"),
     };
     let admin = connect(global).await?.admin();
-    admin.alter_cluster_settings([("object.store.url".to_owned(), store.clone())]).await?;
+    if anew {
+        let old = admin.backup_status().await?;
+        admin.begin_backup(&store).await?;
+        if !old.store.is_empty() {
+            note(&format!("the backup in {}/{} has ended", old.store, old.folder));
+        }
+    } else {
+        admin.alter_cluster_settings([(STORE.to_owned(), store.clone())]).await?;
+    }
     if is_json(global) {
         return print_json(&json!({ "store": store }));
     }
@@ -137,20 +132,37 @@ fn show(global: &GlobalArgs, status: &BackupStatus) -> anyhow::Result<()> {
         return print_line("this cluster has no backup; run `quipu backup enable`");
     }
     print_line(&format!("store: {}\ncluster: {}", status.store, status.cluster_id))?;
+    if ![&status.cluster_id, ""].contains(&status.folder.as_str()) {
+        print_line(&format!("folder: {}", status.folder))?;
+    }
     print_line(&match status.since_ms.zip(status.through_ms) {
         Some((since, through)) => {
             let age = status.now_ms.saturating_sub(through) / 1_000;
             format!("restorable: from {} through {} ({age} s ago)", Moment(since), Moment(through))
         }
-        None => "restorable: nothing yet; the first backup is not complete".to_owned(),
+        None if status.problems.is_empty() => {
+            "restorable: nothing yet; the first backup is not complete".to_owned()
+        }
+        None => "restorable: nothing".to_owned(),
     })?;
-    for problem in &status.problems {
-        print_line(&format!("behind: {problem}"))?;
-    }
+    let mut lines = Vec::from_iter(status.gaps.iter().map(describe_gap));
+    lines.extend(status.problems.iter().map(|problem| format!("behind: {problem}")));
+    let newer =
+        status.topics.iter().filter(|it| status.through_ms.is_some_and(|ms| ms < it.through_ms));
+    lines.extend(newer.map(|it| describe_newer(&it.topic, it.through_ms)));
+    let failures =
+        status.failures.iter().filter(|it| it.job != "round" || status.problems.is_empty());
+    lines.extend(failures.map(|it| format!("failing: the {}: {}", it.job, it.error)));
+    lines.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend(status.restoring.iter().map(|topic| format!("restoring: {topic}")));
+    lines.iter().try_for_each(|line| print_line(line))?;
     let rows = status.topics.iter().map(|it| {
         let tier = if it.is_tiered { "on" } else { "off" };
-        let copying = format!("{tier}; {} partitions are being copied", it.copying_partitions);
-        let tier = if it.copying_partitions > 0 { copying } else { tier.to_owned() };
+        let tier = match (it.recalling_partitions, it.copying_partitions) {
+            (0, 0) => tier.to_owned(),
+            (0, count) => format!("{tier}; {count} partitions are being copied"),
+            (count, _) => format!("{tier}; {count} partitions have records in the store alone"),
+        };
         vec![it.topic.clone(), bytes(it.local_bytes), bytes(it.remote_bytes), tier]
     });
     print(
@@ -180,30 +192,53 @@ async fn verify(
     let backups = Backup::find(&Store::new(node_objects::open(&url)?), &cluster).await?;
     ensure!(!backups.is_empty(), "{url} has no such backup");
     let mut is_whole = true;
-    for backup in backups {
-        let (id, bar) = (backup.cluster.0.to_string(), live::progress(None));
+    for mut backup in backups {
+        let (id, bar) = (backup.folder.to_string(), live::progress(None));
+        let latest = backup.latest().await.ok().flatten().unwrap_or_default();
+        for (folder, url) in node_backup::sources_of(&latest) {
+            backup.others.extend(node_objects::open(url).map(|it| (folder, Store::new(it))));
+        }
         let verified = backup.verify(is_quick, |read| bar.set_message(bytes(read))).await;
         bar.finish_and_clear();
-        let node_backup::Verified { since_ms, through_ms, topics, bytes: size, faults } = verified
-            .unwrap_or_else(|error| node_backup::Verified {
-                faults: [error.to_string()].into(),
-                ..Default::default()
-            });
-        is_whole &= faults.is_empty();
-        if is_json(global) {
-            print_json(&json!({
-                "cluster_id": id, "since_ms": since_ms, "through_ms": through_ms,
-                "topics": topics, "bytes": size, "faults": faults,
-            }))?;
-        } else if faults.is_empty() {
-            let (since, through, size) = (Moment(since_ms), Moment(through_ms), bytes(size));
-            print_line(&format!(
-                "cluster {id}: whole from {since} through {through}; topics: {topics}, {size}"
-            ))?;
-        } else {
-            faults.iter().try_for_each(|fault| print_line(&format!("cluster {id}: {fault}")))?;
-        }
+        let verified = verified.unwrap_or_else(|error| Verified::failed(&error));
+        is_whole &= verified.faults.is_empty();
+        show_verified(global, &id, &verified)?;
     }
     ensure!(is_whole, "a backup is damaged or incomplete");
     Ok(())
+}
+
+fn show_verified(global: &GlobalArgs, id: &str, verified: &Verified) -> anyhow::Result<()> {
+    let Verified { since_ms, through_ms, topics, bytes: size, faults, gaps, newer, .. } = verified;
+    if is_json(global) {
+        return print_json(&json!({
+            "cluster_id": id, "since_ms": since_ms, "through_ms": through_ms, "topics": topics,
+            "bytes": size, "faults": faults, "gaps": gaps, "newer": newer,
+        }));
+    }
+    let (since, through, size) = (Moment(*since_ms), Moment(*through_ms), bytes(*size));
+    let state = if faults.is_empty() { "whole" } else { "damaged; restorable outside its gaps" };
+    let mut lines = Vec::from_iter(faults.iter().cloned());
+    lines.extend(
+        (*since_ms > 0)
+            .then(|| format!("{state} from {since} through {through}; topics: {topics}, {size}")),
+    );
+    lines.iter().try_for_each(|line| print_line(&format!("cluster {id}: {line}")))?;
+    let newer = newer.iter().map(|(topic, ms)| describe_newer(topic, *ms));
+    gaps.iter().map(describe_gap).chain(newer).try_for_each(|line| print_line(&line))
+}
+
+fn describe_gap(BackupGap { topic, after_ms, before_ms, cause }: &BackupGap) -> String {
+    let topic = if topic.is_empty() { "all topics" } else { topic };
+    let start = if *after_ms == 0 {
+        "from the start".to_owned()
+    } else {
+        format!("after {}", Moment(*after_ms))
+    };
+    let end = before_ms.map_or(String::new(), |ms| format!(" and before {}", Moment(ms)));
+    format!("gap: {topic}, {start}{end}: {cause}")
+}
+
+fn describe_newer(topic: &str, through_ms: u64) -> String {
+    format!("newer: {topic}, restorable through {}", Moment(through_ms))
 }

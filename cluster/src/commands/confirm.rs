@@ -1,4 +1,4 @@
-//! Confirmation prompts before irreversible deletions.
+//! Confirmation prompts before irreversible steps.
 
 use std::io::{IsTerminal as _, stdin};
 
@@ -39,4 +39,17 @@ pub(super) fn deletion_with_warning(
         return Ok(());
     }
     anyhow::bail!("the name is wrong; nothing was deleted")
+}
+
+/// Succeeds only if the user answers yes.
+#[allow(clippy::print_stderr, reason = "the question is not part of the answer")]
+pub(super) fn question(text: &str) -> anyhow::Result<()> {
+    eprint!("{text} [y/N] ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer)?;
+    anyhow::ensure!(
+        ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()),
+        "nothing was changed"
+    );
+    Ok(())
 }

@@ -20,7 +20,13 @@ pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Resul
     let key = args.key.map(Into::into).or(args.key_base64).context("name a key")?;
     let admin = connect(global).await?.admin();
     let mut erasure = admin.erase(&args.topic, key, args.now).await?;
-    let (id, bar) = (erasure.id, live::progress(None));
+    let (id, bar, relatives) = (erasure.id, live::progress(None), erasure.relatives.clone());
+    if !relatives.is_empty() {
+        note(&format!(
+            "it also reaches these restored topics or their sources: {}",
+            relatives.join(", ")
+        ));
+    }
     let (deadline, mut told_at) =
         (Instant::now() + Duration::from_secs(args.within), Instant::now());
     while args.now && erasure.done_ms.is_none() {
@@ -33,9 +39,22 @@ pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Resul
         bar.set_message(missing);
         sleep(POLL).await;
         let all = admin.integrity().await.with_context(|| format!("erasure {id} goes on"))?;
-        erasure = all.erasures.into_iter().find(|it| it.id == id).unwrap_or(erasure);
+        // Those of its relatives have the next ids.
+        let own = all.erasures.into_iter().skip_while(|it| it.id < id).take(relatives.len() + 1);
+        let own = Vec::from_iter(own);
+        let open = own.iter().find(|it| it.done_ms.is_none());
+        erasure = open.or(own.first().filter(|it| it.id == id)).cloned().unwrap_or(erasure);
     }
     bar.finish_and_clear();
+    erasure.relatives = relatives;
+    if erasure.is_not_backed_up {
+        note(
+            "the backup lacks this erasure, so a restore would undo it; see `quipu backup status`",
+        );
+    }
+    if !erasure.in_store.is_empty() {
+        note(&format!("the object store keeps the events: {}", erasure.in_store));
+    }
     match erasure.done_ms {
         _ if is_json(global) => print_json(&erasure),
         Some(_) => print_line(&format!("erasure {id}: no node has an event of this key any more")),
@@ -54,11 +73,12 @@ pub(super) async fn list(global: &GlobalArgs) -> anyhow::Result<()> {
         return erasures.iter().try_for_each(print_json);
     }
     let mut columns = vec![Number("id")];
-    columns.extend(["topic", "requested", "due", "done", "missing"].map(Text));
+    columns.extend(["topic", "requested", "due", "done", "missing", "in the store"].map(Text));
     let rows = erasures.into_iter().map(|it| {
         let [requested, due, done] = [Some(it.requested_ms), Some(it.due_ms), it.done_ms].map(time);
         let missing = if it.missing.is_empty() { NONE.to_owned() } else { it.missing.join("; ") };
-        vec![it.id.to_string(), it.topic, requested, due, done, missing]
+        let in_store = if it.in_store.is_empty() { NONE.to_owned() } else { it.in_store };
+        vec![it.id.to_string(), it.topic, requested, due, done, missing, in_store]
     });
     print(table(&columns, rows).as_bytes())
 }

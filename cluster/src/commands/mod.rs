@@ -24,6 +24,7 @@ mod printer;
 mod proof;
 mod read;
 mod rebalance;
+mod restore;
 mod rules;
 mod sql;
 mod state;
@@ -36,7 +37,9 @@ mod verify;
 use anyhow::Context as _;
 use quipu_client::{Client, ClientConfig, ConnectError, ErrorCode};
 
-use crate::args::{Cli, Command, GlobalArgs, OutputForm};
+use crate::args::{
+    AclCommand, Cli, Command, GlobalArgs, OutputForm, PartitionCommand, TokenCommand, UserCommand,
+};
 use crate::demo;
 use crate::failure::usage;
 use crate::local::layout::{ClusterDir, DIR_DEFAULT};
@@ -56,43 +59,58 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
     if global.output == OutputForm::Cloudevents && !prints_records {
         return usage("-o cloudevents is only for `quipu read`, `consume`, `get` and `run`");
     }
+    let is_removal = matches!(
+        command,
+        Command::User(UserCommand::Rm { .. })
+            | Command::Token(TokenCommand::Rm { .. })
+            | Command::Acl(AclCommand::Rm { .. })
+            | Command::Partition(PartitionCommand::Trim { .. })
+    );
+    dispatch(&global, command).await?;
+    if is_removal {
+        Box::pin(backup::note_if_behind(&global)).await;
+    }
+    Ok(())
+}
+
+async fn dispatch(global: &GlobalArgs, command: Command) -> anyhow::Result<()> {
     match command {
-        Command::Cluster(command) => Box::pin(cluster::run(&global, command)).await,
-        Command::Upgrade(command) => Box::pin(upgrade::run(&global, command)).await,
-        Command::Topic(command) => Box::pin(topic::run(&global, command)).await,
-        Command::Append(args) => Box::pin(append::run(&global, args)).await,
-        Command::Read(args) => until_pipe_closed(Box::pin(read::run(&global, args))).await,
-        Command::Get(args) => Box::pin(trace::get(&global, args)).await,
-        Command::Trace(args) => until_pipe_closed(Box::pin(trace::trace(&global, args))).await,
-        Command::State(args) => Box::pin(state::state(&global, args)).await,
-        Command::Keys(args) => Box::pin(keys::list(&global, args)).await,
-        Command::History(args) => Box::pin(state::history(&global, args)).await,
-        Command::Diff(args) => Box::pin(state::diff(&global, args)).await,
-        Command::Sql { sql } => Box::pin(sql::run(&global, &sql)).await,
-        Command::Consume(args) => Box::pin(consume::run(&global, args)).await,
-        Command::DeadLetters(command) => Box::pin(dead_letters::run(&global, command)).await,
-        Command::Run(args) => Box::pin(rules::run(&global, args)).await,
-        Command::Group(command) => Box::pin(group::run(&global, command)).await,
-        Command::Transaction(command) => Box::pin(transaction::run(&global, command)).await,
-        Command::Partition(command) => Box::pin(partition::run(&global, command)).await,
-        Command::Node(command) => Box::pin(node::run(&global, command)).await,
-        Command::Rebalance(command) => Box::pin(rebalance::run(&global, command)).await,
-        Command::Latency => Box::pin(latency::run(&global)).await,
-        Command::Backup(command) => Box::pin(backup::run(&global, command)).await,
-        Command::Restore(args) => Box::pin(backup::restore(&global, args)).await,
-        Command::Erase(args) => Box::pin(erase::erase(&global, args)).await,
-        Command::Erasures => Box::pin(erase::list(&global)).await,
-        Command::Verify { topic } => Box::pin(verify::run(&global, topic)).await,
-        Command::Proof(command) => Box::pin(proof::run(&global, command)).await,
-        Command::User(command) => Box::pin(access::user(&global, command)).await,
-        Command::Token(command) => Box::pin(access::token(&global, command)).await,
-        Command::Acl(command) => Box::pin(access::acl(&global, command)).await,
-        Command::Quota(command) => Box::pin(access::quota(&global, command)).await,
-        Command::Context(command) => Box::pin(context::run(&global, command)).await,
-        Command::Certificate(args) => access::certificate(&global, args),
-        Command::Bench(command) => Box::pin(bench::run(&global, command)).await,
-        Command::Plan(args) => Box::pin(crate::plan::run(&global, args)).await,
-        Command::Demo(args) => Box::pin(demo::run(&global, args)).await,
+        Command::Cluster(command) => Box::pin(cluster::run(global, command)).await,
+        Command::Upgrade(command) => Box::pin(upgrade::run(global, command)).await,
+        Command::Topic(command) => Box::pin(topic::run(global, command)).await,
+        Command::Append(args) => Box::pin(append::run(global, args)).await,
+        Command::Read(args) => until_pipe_closed(Box::pin(read::run(global, args))).await,
+        Command::Get(args) => Box::pin(trace::get(global, args)).await,
+        Command::Trace(args) => until_pipe_closed(Box::pin(trace::trace(global, args))).await,
+        Command::State(args) => Box::pin(state::state(global, args)).await,
+        Command::Keys(args) => Box::pin(keys::list(global, args)).await,
+        Command::History(args) => Box::pin(state::history(global, args)).await,
+        Command::Diff(args) => Box::pin(state::diff(global, args)).await,
+        Command::Sql { sql } => Box::pin(sql::run(global, &sql)).await,
+        Command::Consume(args) => Box::pin(consume::run(global, args)).await,
+        Command::DeadLetters(command) => Box::pin(dead_letters::run(global, command)).await,
+        Command::Run(args) => Box::pin(rules::run(global, args)).await,
+        Command::Group(command) => Box::pin(group::run(global, command)).await,
+        Command::Transaction(command) => Box::pin(transaction::run(global, command)).await,
+        Command::Partition(command) => Box::pin(partition::run(global, command)).await,
+        Command::Node(command) => Box::pin(node::run(global, command)).await,
+        Command::Rebalance(command) => Box::pin(rebalance::run(global, command)).await,
+        Command::Latency => Box::pin(latency::run(global)).await,
+        Command::Backup(command) => Box::pin(backup::run(global, command)).await,
+        Command::Restore(args) => Box::pin(restore::run(global, args)).await,
+        Command::Erase(args) => Box::pin(erase::erase(global, args)).await,
+        Command::Erasures => Box::pin(erase::list(global)).await,
+        Command::Verify { topic } => Box::pin(verify::run(global, topic)).await,
+        Command::Proof(command) => Box::pin(proof::run(global, command)).await,
+        Command::User(command) => Box::pin(access::user(global, command)).await,
+        Command::Token(command) => Box::pin(access::token(global, command)).await,
+        Command::Acl(command) => Box::pin(access::acl(global, command)).await,
+        Command::Quota(command) => Box::pin(access::quota(global, command)).await,
+        Command::Context(command) => Box::pin(context::run(global, command)).await,
+        Command::Certificate(args) => access::certificate(global, args),
+        Command::Bench(command) => Box::pin(bench::run(global, command)).await,
+        Command::Plan(args) => Box::pin(crate::plan::run(global, args)).await,
+        Command::Demo(args) => Box::pin(demo::run(global, args)).await,
         Command::Completions { shell } => completions::run(shell),
         Command::Man { folder } => man::run(&folder),
     }

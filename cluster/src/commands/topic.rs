@@ -91,7 +91,9 @@ async fn remove(global: &GlobalArgs, topic: &str, yes: bool) -> anyhow::Result<(
         Some(readers) => format!("groups that read it: {}", readers.join(", ")),
     };
     confirm::deletion_with_warning("topic", topic, yes, &known)?;
-    client.admin().delete_topic(topic).await?;
+    if let Some(warning) = client.admin().delete_topic_with_warning(topic).await? {
+        note(&warning);
+    }
     if is_json(global) {
         return print_json(&json!({ "topic": topic, "deleted": true, "groups": readers }));
     }

@@ -5,7 +5,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
-use node_core::blocks::{BlockCursor, Placed, RemoteSegment};
 use node_core::codec::{DecodeError, Reader};
 use node_core::limits::ENTRY_BYTES_MAX;
 use node_core::position::RaftPosition;
@@ -20,7 +19,7 @@ const CHUNKS_AT_ONCE: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
     pub position: RaftPosition,
-    /// When it was proposed or, if its command has no time, applied.
+    /// When it was proposed. Below level 10, some commands only have the time of their apply.
     pub time_ms: u64,
     /// Empty for a new leader's first entry, and for a change of members.
     pub command: Bytes,
@@ -78,24 +77,6 @@ impl Backup {
         let mut entries = decode_chunk(chunk, bytes).map_err(self.damaged(&chunk.object))?;
         entries.retain(|entry| indexes.contains(&entry.position.index));
         Ok(entries)
-    }
-
-    /// The remote segments of a chain's base.
-    pub(crate) async fn base_segments(&self, chain: &Chain) -> BackupResult<Vec<RemoteSegment>> {
-        let mut segments = Vec::new();
-        let Some(object) = chain.pages.first().filter(|_| chain.is_remote) else {
-            return Ok(segments);
-        };
-        let mut pages = self.pages(chain);
-        pages.try_next().await?;
-        while let Some(page) = pages.try_next().await?.filter(|page| BlockCursor::begins(page)) {
-            for block in BlockCursor::decode(page).map_err(self.damaged(object))?.1 {
-                if let Placed::Remote(segment) = block {
-                    segments.push(segment);
-                }
-            }
-        }
-        Ok(segments)
     }
 }
 

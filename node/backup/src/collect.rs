@@ -7,11 +7,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::{StreamExt as _, stream};
 use node_core::blocks::SegmentName;
+use node_core::ids::GroupId;
 use node_core::zoo::{self, Bug};
-use quipu_proto::peer::v1::{Chain, Manifest};
+use quipu_proto::peer::v1::{Chain, Manifest, RestorePlan};
 
+use crate::check::Followed;
+use crate::erasures::erased_id_last;
 use crate::{Backup, BackupResult, REQUESTS_AT_ONCE, group_in, through_ms};
 
 /// Remembers the segments of each base, so that idle partitions cost no requests.
@@ -21,6 +24,13 @@ pub struct Collector {
     segments: BTreeMap<String, Vec<SegmentName>>,
 }
 
+#[derive(Debug, PartialEq, Eq)]
+pub struct Collected {
+    pub deleted: usize,
+    /// The folder has no record of the erasures through this id any more.
+    pub erased_id_last: u64,
+}
+
 /// What must stay.
 struct Roots<'a> {
     oldest: &'a Manifest,
@@ -28,58 +38,96 @@ struct Roots<'a> {
     named: BTreeSet<String>,
     /// For each group that a plan reads, the generation of its base.
     restored: BTreeMap<u32, u64>,
+    /// A base is lost, so any segment may be needed.
+    keeps_segments: bool,
 }
 
 impl Collector {
-    /// Returns the number of deleted objects. A published manifest must name `oldest` as such.
-    pub async fn collect(&mut self, backup: &Backup, oldest: &Manifest) -> BackupResult<usize> {
-        let mut roots = Roots { oldest, named: BTreeSet::new(), restored: BTreeMap::new() };
-        let mut chains = Vec::from_iter(oldest.groups.iter().filter_map(|it| it.chain.clone()));
-        let mut garbage = Vec::new();
+    /// `latest` must be published, and name `oldest` as such.
+    pub async fn collect(
+        &mut self,
+        backup: &Backup,
+        oldest: &Manifest,
+        latest: &Manifest,
+    ) -> BackupResult<Collected> {
+        let chains_of =
+            |it: &Manifest| Vec::from_iter(it.groups.iter().flat_map(|it| it.chain.clone()));
+        let (mut chains, mut restored) = (chains_of(oldest), BTreeMap::new());
+        let (mut garbage, mut erased_id_last) = (Vec::new(), erased_id_last(oldest, latest));
         for name in backup.store.list(&backup.name("restores"), Some).await? {
-            let plan = backup.load_plan(name.rsplit('/').next().unwrap_or_default()).await?;
-            // By then the restored partitions have chains of their own.
-            if through_ms(oldest) > Some(plan.created_ms.saturating_add(PLAN_KEPT_MS)) {
+            let plan = match backup.load_plan(name.rsplit('/').next().unwrap_or_default()).await {
+                Err(error) if error.is_loss() => None,
+                plan => Some(plan?),
+            };
+            let Some(plan) = plan.filter(|plan| !has_ended(plan, oldest)) else {
                 garbage.push(name);
                 continue;
+            };
+            if !plan.folder.is_empty() && plan.folder != backup.folder.0.as_bytes()[..] {
+                continue;
             }
+            erased_id_last = erased_id_last.min(plan.erased_id_last);
             for partition in plan.topics.into_iter().flat_map(|topic| topic.partitions) {
                 let chain = partition.chain.unwrap_or_default();
-                let generation = roots.restored.entry(partition.group).or_insert(u64::MAX);
+                let generation = restored.entry(partition.group).or_insert(u64::MAX);
                 *generation = chain.generation.min(*generation);
                 chains.push(chain);
             }
         }
-        self.read_segments(backup, &chains).await?;
+        // They keep the records of a restored topic whose plan the store has lost.
+        chains.extend(chains_of(latest));
+        let keeps_segments = !self.read_segments(backup, &chains).await?
+            || latest.groups.iter().any(|group| group.chain.is_none())
+            || latest.is_restoring;
+        let mut roots = Roots { oldest, named: BTreeSet::new(), restored, keeps_segments };
         roots.named.extend(self.segments.values().flatten().map(SegmentName::to_string));
         for chain in &chains {
             let objects = chain.pages.iter().chain(chain.chunks.iter().map(|chunk| &chunk.object));
             roots.named.extend(objects.map(|object| backup.name(object)));
         }
-        let folder = backup.cluster.0.to_string();
         let unneeded = |name: String| roots.is_garbage(&name).unwrap_or(false).then_some(name);
-        garbage.extend(backup.store.list(&folder, unneeded).await?);
+        garbage.extend(backup.store.list(&backup.folder.to_string(), unneeded).await?);
         backup.store.delete(&garbage).await?;
-        Ok(garbage.len())
+        let erased_id_last = if keeps_segments { 0 } else { erased_id_last };
+        Ok(Collected { deleted: garbage.len(), erased_id_last })
     }
 
-    async fn read_segments(&mut self, backup: &Backup, chains: &[Chain]) -> BackupResult<()> {
-        let bases = chains.iter().filter_map(|chain| Some((chain.pages.first()?, chain)));
-        let bases = BTreeMap::from_iter(bases);
+    /// Returns whether the store had all bases.
+    async fn read_segments(&mut self, backup: &Backup, chains: &[Chain]) -> BackupResult<bool> {
+        let bases = chains.iter().filter(|chain| chain.is_remote);
+        let bases = BTreeMap::from_iter(bases.filter_map(|it| Some((it.pages.first()?, it))));
         self.segments.retain(|object, _| bases.contains_key(object));
         let mut reads = Vec::new();
         for (object, chain) in bases.into_iter().filter(|it| !self.segments.contains_key(it.0)) {
-            reads.push(async move { backup.base_segments(chain).await.map(|it| (object, it)) });
+            reads.push(async move {
+                let mut base = Followed::default();
+                let read = base.read_base(backup, GroupId::PARTITION_FIRST, chain, false).await;
+                read.map(|()| (object.clone(), base.segments.values().map(|it| it.name).collect()))
+            });
         }
-        let mut bases = stream::iter(reads).buffered(REQUESTS_AT_ONCE);
-        while let Some((object, segments)) = bases.try_next().await? {
-            self.segments.insert(object.clone(), segments.iter().map(|it| it.name).collect());
+        let (mut bases, mut has_all) = (stream::iter(reads).buffered(REQUESTS_AT_ONCE), true);
+        while let Some(base) = bases.next().await {
+            match base {
+                Err(error) if error.is_loss() => has_all = false,
+                base => self.segments.extend([base?]),
+            }
         }
-        Ok(())
+        Ok(has_all)
     }
 }
 
-/// A restore that is interrupted can be resumed for this long after the backup's window.
+/// Whether the restored partitions have chains of their own in the oldest manifest.
+fn has_ended(plan: &RestorePlan, oldest: &Manifest) -> bool {
+    let is_past = plan.created_ms < oldest.started_ms
+        && !oldest.is_restoring
+        && oldest.groups.iter().all(|group| group.chain.is_some());
+    match plan.is_tracked {
+        true => is_past,
+        false => through_ms(oldest) > Some(plan.created_ms.saturating_add(PLAN_KEPT_MS)),
+    }
+}
+
+/// Below level 10, an interrupted restore can be resumed for this long after the backup's window.
 const PLAN_KEPT_MS: u64 = 24 * 60 * 60 * 1_000;
 
 impl Roots<'_> {
@@ -89,14 +137,16 @@ impl Roots<'_> {
             return Some(false);
         }
         let parts = Vec::from_iter(name.split('/').skip(1));
-        let number: u64 = parts.last()?.split('-').next()?.parse().ok()?;
+        // An upload to a directory that was killed leaves `NAME#…`.
+        let number: u64 = parts.last()?.split(['-', '#']).next()?.parse().ok()?;
         let (kind, group) = match parts[..] {
             ["manifests", _] => return Some(number < self.oldest.sequence),
             ["entries", _] => return Some(number <= self.oldest.sequence),
             [kind @ ("bases" | "segments"), group, _] => (kind, group.parse().ok()?),
             _ => return None,
         };
-        if kind == "segments" && self.restored.get(&group).is_some_and(|first| number >= *first) {
+        let is_restored = self.restored.get(&group).is_some_and(|first| number >= *first);
+        if kind == "segments" && (is_restored || self.keeps_segments) {
             return Some(false);
         }
         let Some(found) = group_in(self.oldest, group) else {

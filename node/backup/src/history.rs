@@ -31,7 +31,7 @@ pub(crate) struct History {
 pub(crate) struct Timeline<'a> {
     backup: &'a Backup,
     pub latest: Manifest,
-    first: Manifest,
+    pub first: Manifest,
     pub at_ms: u64,
 }
 
@@ -40,6 +40,10 @@ impl<'a> Timeline<'a> {
         let first = backup.finished_by(latest.oldest..=latest.sequence, at_ms).await?;
         match first.filter(|_| at_ms >= latest.since_ms) {
             Some(first) => Ok(Self { backup, latest, first, at_ms }),
+            None if at_ms >= latest.since_ms => Err(BackupError::Missing(format!(
+                "the backup has a gap at {}: the store has lost the manifests before it",
+                Moment(at_ms)
+            ))),
             None => Err(BackupError::Missing(format!(
                 "the backup begins at {}, after {}",
                 Moment(latest.since_ms),
@@ -63,7 +67,10 @@ impl<'a> Timeline<'a> {
         // Each with the moment that its chain has reached since.
         let mut done = BTreeMap::<u32, (History, u64)>::new();
         for sequence in settled.sequence + 1..=self.latest.sequence {
-            let manifest = self.backup.manifest(sequence).await?;
+            // The next manifest has the same chunks, unless a chain has begun again.
+            let Some(manifest) = self.backup.first_readable(sequence..=sequence).await? else {
+                continue;
+            };
             for (group, mut history) in std::mem::take(&mut open) {
                 let is_done = match group_in(&manifest, group) {
                     Some(found) => {
@@ -142,7 +149,11 @@ impl Backup {
             return Ok(last.clone());
         };
         let earlier = self.finished_by(oldest..=last.sequence, ms).await?;
-        self.manifest(earlier.map_or(oldest, |it| it.sequence + 1)).await
+        let next = earlier.as_ref().map_or(oldest, |it| it.sequence + 1);
+        match self.manifest(next).await {
+            Err(error) if error.is_loss() => earlier.ok_or(error),
+            read => read,
+        }
     }
 }
 
@@ -177,7 +188,7 @@ mod tests {
 
     async fn published(folder: &Path, rounds: &[[u64; 2]]) -> (Backup, Vec<Manifest>) {
         let store = Store::new(node_objects::open(folder.to_str().unwrap()).unwrap());
-        let backup = Backup { store, cluster: ClusterId(uuid::Uuid::nil()) };
+        let backup = Backup::new(store, ClusterId(uuid::Uuid::nil()));
         let manifests = Vec::from_iter((1..).zip(rounds).map(|(it, rounds)| manifest(it, *rounds)));
         for manifest in &manifests {
             backup.publish(manifest).await.unwrap();

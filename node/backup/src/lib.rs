@@ -6,19 +6,28 @@
 //! each is created once, so two leaders can't fork the backup.
 //!
 //! - here: the manifests; `chain`: reading chains; `writer`: writing them.
+//! - `round`: what a manifest says of moments and gaps; `erasures`: what it says of erased keys.
 //! - `plan`: what a restore makes; `history`: the chains up to a moment; `cuts`: where they end.
-//! - `collect`: deletes what no kept manifest needs; `verify`: reads everything.
+//! - `check`: reads the objects of chains; `verify`: of all manifests, or of a plan.
+//! - `collect`: deletes what no kept manifest needs; `successors`: who has taken over.
 //!
-//! The rounds, and the replicas that begin from a plan, are in `node-replica`.
+//! The jobs that call these, and the replicas that begin from a plan, are in `node-replica`.
 
 mod chain;
+mod check;
 mod collect;
 mod cuts;
+mod erasures;
 mod history;
 mod plan;
+mod round;
+mod successors;
+#[cfg(test)]
+mod tests;
 mod verify;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -30,7 +39,12 @@ use quipu_proto::peer::v1::{GroupBackup, Manifest};
 use uuid::Uuid;
 
 pub use self::chain::{Entry, extend};
-pub use self::collect::Collector;
+pub use self::check::check_segment;
+pub use self::collect::{Collected, Collector};
+pub use self::erasures::{add_erasures, erased_keys};
+pub use self::round::{
+    Deletion, Ended, begin_round, end_round, has_news, is_damaged, is_in_gap, public_gaps,
+};
 pub use self::verify::Verified;
 pub use self::writer::{ObjectWriter, encode_chunk};
 
@@ -39,14 +53,29 @@ const VERSION: u8 = 1;
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// Concurrent requests of one plan, collection or verification.
 const REQUESTS_AT_ONCE: usize = 16;
+/// The newest manifests that are tried, before a backup counts as unreadable.
+const MANIFESTS_TRIED_MAX: usize = 100;
 
 pub type BackupResult<T> = Result<T, BackupError>;
 
-/// The backup of one cluster.
+/// One backup of one cluster.
 #[derive(Clone)]
 pub struct Backup {
     pub store: Store,
-    pub cluster: ClusterId,
+    pub folder: ClusterId,
+    /// The stores of those folders of its [sources](Manifest::sources) that are not in `store`.
+    pub others: BTreeMap<ClusterId, Store>,
+}
+
+/// The end of a backup.
+#[derive(Debug, Default)]
+pub struct Newest {
+    /// The newest one that can be read.
+    pub manifest: Option<Manifest>,
+    /// The greatest sequence that is taken.
+    pub sequence: u64,
+    /// Why the later ones can't be read.
+    pub faults: Vec<BackupError>,
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -64,24 +93,58 @@ pub enum BackupError {
 pub struct Moment(pub u64);
 
 impl Backup {
-    /// The backups in a store whose clusters' ids begin with `id`.
-    pub async fn find(store: &Store, id: &str) -> BackupResult<Vec<Backup>> {
-        let folders = store.folders().await?.into_iter().filter(|folder| folder.starts_with(id));
-        let clusters = folders.filter_map(|folder| Uuid::parse_str(&folder).ok()).map(ClusterId);
-        Ok(clusters.map(|cluster| Backup { store: store.clone(), cluster }).collect())
+    #[must_use]
+    pub fn new(store: Store, folder: ClusterId) -> Self {
+        Self { store, folder, others: BTreeMap::new() }
     }
 
-    /// `None` before the first round.
-    pub async fn latest(&self) -> BackupResult<Option<Manifest>> {
-        let sequence = |name: String| name.rsplit('/').next()?.parse::<u64>().ok();
-        match self.store.list(&self.name("manifests"), sequence).await?.into_iter().max() {
-            Some(sequence) => self.manifest(sequence).await.map(Some),
-            None => Ok(None),
+    /// The backups in a store whose folders begin with `id`, or else those of the cluster `id`.
+    pub async fn find(store: &Store, id: &str) -> BackupResult<Vec<Backup>> {
+        let folders = store.folders().await?;
+        let folders = Vec::from_iter(folders.iter().filter_map(|it| Uuid::parse_str(it).ok()));
+        let mut found = Vec::from_iter(folders.iter().filter(|it| it.to_string().starts_with(id)));
+        // A cluster's later folders begin like its id.
+        if let Some(cluster) = Uuid::parse_str(id).ok().filter(|_| found.is_empty()) {
+            found.extend(folders.iter().filter(|it| it.as_u64_pair().0 == cluster.as_u64_pair().0));
         }
+        Ok(found.into_iter().map(|it| Backup::new(store.clone(), ClusterId(*it))).collect())
+    }
+
+    /// The newest manifest that can be read; `None` before the first round.
+    pub async fn latest(&self) -> BackupResult<Option<Manifest>> {
+        Ok(self.newest().await?.manifest)
+    }
+
+    /// Fails if there are manifests, but none that can be read.
+    pub async fn newest(&self) -> BackupResult<Newest> {
+        let sequence = |name: String| name.rsplit('/').next()?.parse::<u64>().ok();
+        let mut sequences = self.store.list(&self.name("manifests"), sequence).await?;
+        sequences.sort_unstable();
+        let mut newest = Newest { sequence: *sequences.last().unwrap_or(&0), ..Newest::default() };
+        for sequence in sequences.into_iter().rev().take(MANIFESTS_TRIED_MAX) {
+            match self.manifest(sequence).await {
+                Ok(manifest) => return Ok(Newest { manifest: Some(manifest), ..newest }),
+                Err(error) if error.is_loss() => newest.faults.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+        newest.faults.first().cloned().map_or(Ok(newest), Err)
     }
 
     pub async fn manifest(&self, sequence: u64) -> BackupResult<Manifest> {
-        self.get_message(&manifest_name(sequence)).await
+        let name = manifest_name(sequence);
+        let manifest: Manifest = self.get_message(&name).await?;
+        let reason = DecodeError::Invalid { what: "manifest", reason: "it is another round's" };
+        (manifest.sequence == sequence).then_some(manifest).ok_or(self.damaged(&name)(reason))
+    }
+
+    /// Whether the store has this manifest. That shows that it is the store which got that round.
+    pub async fn has_manifest(&self, sequence: u64) -> BackupResult<bool> {
+        match self.store.get_range(&self.name(&manifest_name(sequence)), 0..1).await {
+            Err(StoreError::NotFound(_)) => Ok(false),
+            Ok(_) | Err(StoreError::CutShort(_)) => Ok(true),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Fails if its sequence is taken.
@@ -89,7 +152,7 @@ impl Backup {
         self.put_message(&manifest_name(manifest.sequence), manifest).await
     }
 
-    /// The last of these manifests that was finished at `ms`.
+    /// The last of these manifests that was finished at `ms`, and is not lost.
     pub async fn finished_by(
         &self,
         sequences: RangeInclusive<u64>,
@@ -97,20 +160,35 @@ impl Backup {
     ) -> BackupResult<Option<Manifest>> {
         let (mut low, mut high, mut found) = (*sequences.start(), sequences.end() + 1, None);
         while low < high {
-            let manifest = self.manifest(low.midpoint(high)).await?;
-            if manifest.finished_ms <= ms {
-                low = low.midpoint(high) + 1;
-                found = Some(manifest);
-            } else {
-                high = low.midpoint(high);
+            let middle = low.midpoint(high);
+            match self.first_readable((low..=middle).rev()).await? {
+                Some(manifest) if manifest.finished_ms > ms => high = manifest.sequence,
+                earlier => (low, found) = (middle + 1, earlier.or(found)),
             }
         }
         Ok(found)
     }
 
+    async fn first_readable(
+        &self,
+        sequences: impl Iterator<Item = u64> + Send,
+    ) -> BackupResult<Option<Manifest>> {
+        for sequence in sequences {
+            match self.manifest(sequence).await {
+                Err(error) if error.is_loss() => {}
+                read => return read.map(Some),
+            }
+        }
+        Ok(None)
+    }
+
     /// An object's name in the store.
     fn name(&self, object: &str) -> String {
-        format!("{}/{object}", self.cluster.0)
+        format!("{}/{object}", self.folder.0)
+    }
+
+    fn store_of(&self, folder: ClusterId) -> &Store {
+        self.others.get(&folder).unwrap_or(&self.store)
     }
 
     fn damaged(&self, object: &str) -> impl Fn(DecodeError) -> BackupError + use<> {
@@ -119,17 +197,42 @@ impl Backup {
     }
 
     async fn put_message(&self, object: &str, message: &impl prost::Message) -> BackupResult<()> {
-        let compressed = zstd::bulk::compress(&message.encode_to_vec(), 1);
-        let mut writer = Writer::default();
-        writer.u8(VERSION);
-        writer.raw(&compressed.expect("any bytes can be compressed"));
-        let parts = vec![writer.finish_with_checksum()];
+        let parts = vec![encode_message(message)];
         Ok(self.store.put(&self.name(object), parts, PutMode::Create).await?)
     }
 
     async fn get_message<T: prost::Message + Default>(&self, object: &str) -> BackupResult<T> {
         decode_message(self.store.get(&self.name(object)).await?).map_err(self.damaged(object))
     }
+}
+
+impl BackupError {
+    /// Whether the store has answered, and an object is missing or damaged.
+    #[must_use]
+    pub fn is_loss(&self) -> bool {
+        self.object().is_some()
+    }
+
+    /// The object that is missing or damaged.
+    fn object(&self) -> Option<&str> {
+        match self {
+            Self::Store(StoreError::NotFound(name) | StoreError::CutShort(name))
+            | Self::Damaged { name, .. } => Some(name),
+            Self::Store(StoreError::Exists(_) | StoreError::Failed(_)) | Self::Missing(_) => None,
+        }
+    }
+}
+
+/// The cluster that has written a manifest into `folder`.
+#[must_use]
+pub fn cluster_of(manifest: &Manifest, folder: ClusterId) -> ClusterId {
+    Uuid::from_slice(&manifest.cluster_id).map_or(folder, ClusterId)
+}
+
+/// The other stores that have segments of a manifest's partitions, each with such a folder.
+pub fn sources_of(manifest: &Manifest) -> impl Iterator<Item = (ClusterId, &str)> {
+    let sources = manifest.sources.iter();
+    sources.filter_map(|(folder, url)| Some((ClusterId(folder.parse().ok()?), url.as_str())))
 }
 
 /// The moment through which a manifest has all groups; `None` if it lacks one.
@@ -140,8 +243,7 @@ pub fn through_ms(manifest: &Manifest) -> Option<u64> {
 
 /// The newest moment that can be restored once `next` follows `latest`. If its groups differ, the
 /// slowest must have reached the others' last round, whose entries may have causes in it.
-#[must_use]
-pub fn restorable_ms(next: &Manifest, latest: &Manifest) -> u64 {
+fn restorable_ms(next: &Manifest, latest: &Manifest) -> u64 {
     let moments = |it: &Manifest| Vec::from_iter(it.groups.iter().map(|group| group.through_ms));
     let has_caught_up = moments(next).iter().min() >= moments(latest).iter().max();
     let has_no_gap = next.groups.iter().all(|group| group.gap_ms < latest.through_ms.max(1));
@@ -152,8 +254,7 @@ pub fn restorable_ms(next: &Manifest, latest: &Manifest) -> u64 {
 
 /// Whether every group was uploaded in or after the round of the last gap. Until then, a base may
 /// have effects whose causes another group lacks, and no entries show that.
-#[must_use]
-pub fn is_past_gaps(manifest: &Manifest) -> bool {
+fn is_past_gaps(manifest: &Manifest) -> bool {
     let gap_ms = manifest.groups.iter().map(|group| group.gap_ms).max();
     manifest.groups.iter().map(uploaded_ms).min() >= gap_ms
 }
@@ -186,7 +287,18 @@ fn manifest_name(sequence: u64) -> String {
     format!("manifests/{sequence:012}")
 }
 
-fn decode_message<T: prost::Message + Default>(bytes: Bytes) -> Result<T, DecodeError> {
+/// As an object has it.
+#[must_use]
+pub fn encode_message(message: &impl prost::Message) -> Bytes {
+    let compressed = zstd::bulk::compress(&message.encode_to_vec(), 1);
+    let mut writer = Writer::default();
+    writer.u8(VERSION);
+    writer.raw(&compressed.expect("any bytes can be compressed"));
+    writer.finish_with_checksum()
+}
+
+/// Reads what [`encode_message`] wrote.
+pub fn decode_message<T: prost::Message + Default>(bytes: Bytes) -> Result<T, DecodeError> {
     let mut reader = Reader::with_checksum("manifest", VERSION, bytes)?;
     let compressed = reader.raw(reader.remaining())?;
     let size = zstd::zstd_safe::get_frame_content_size(&compressed).ok().flatten();

@@ -5,22 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use node_core::access::SYSTEM_TOPIC_IDS;
+use node_core::access::{AccessChange, SYSTEM_TOPIC_IDS};
 use node_core::codec::{DecodeError, Writer};
 use node_core::groups::{CommitOffsets, GroupCommand, GroupTable, OffsetCommit};
 use node_core::ids::{GroupId, TopicName};
 use node_core::metadata::{MetadataCommand, MetadataState};
 use node_core::time::EntryTime;
 use node_core::transactions::{Decision, Transaction};
-use node_core::zoo::{self, Bug};
-use quipu_proto::peer::v1::{Manifest, PartitionPlan, RestorePlan, TopicPlan};
-use quipu_proto::v1::RestoreRequest;
+use quipu_proto::peer::v1::{Chain, Manifest, PartitionPlan, RestorePlan, TopicPlan};
+use quipu_proto::v1::{RestoreOptions, RestoreRequest};
 
 use crate::cuts::Causes;
+use crate::erasures::{add_erasures, erased_id_last};
 use crate::history::{History, Timeline};
 use crate::{
-    Backup, BackupError, BackupResult, Entry, Moment, REQUESTS_AT_ONCE, common_ms, extend,
-    through_ms,
+    Backup, BackupError, BackupResult, Entry, Moment, Newest, REQUESTS_AT_ONCE, common_ms, extend,
+    group_in, through_ms,
 };
 
 /// So few that a commit is within its limits whatever their metadata.
@@ -33,20 +33,50 @@ struct CoordinatorLog {
 }
 
 impl Backup {
-    /// `request` must name its topics validly.
-    pub async fn plan(&self, request: &RestoreRequest) -> BackupResult<RestorePlan> {
-        let latest = self.latest().await?.filter(|latest| latest.since_ms > 0);
+    /// `request` must name its topics validly. The plan has only the erasures of this backup.
+    pub async fn plan(
+        &self,
+        request: &RestoreRequest,
+        options: &RestoreOptions,
+    ) -> BackupResult<RestorePlan> {
+        let Newest { manifest, faults, .. } = self.newest().await?;
+        let latest = manifest.filter(|latest| latest.since_ms > 0);
         let latest = latest.ok_or_else(|| missing("its first backup is not complete"))?;
-        let at_ms = request.at_ms.map_or_else(|| newest_ms(&latest, &request.topic), Ok)?;
+        let at_ms = request.at_ms.map_or_else(|| newest_ms(&latest, request, options), Ok)?;
+        if let Some(fault) = faults.first().filter(|_| request.at_ms.is_none()) {
+            let moment = Moment(at_ms);
+            return Err(missing(format!("{fault}; the newest moment before it is --at {moment}")));
+        }
         let timeline = Timeline::at(self, latest, at_ms).await?;
         let metadata = self.metadata_at(&timeline, request).await?;
         let mut plan = RestorePlan {
             request: Some(request.clone()),
+            options: Some(options.clone()),
+            folder: self.folder.into(),
             at_ms,
             metadata: metadata.encode_snapshot(),
-            topics: topics(&metadata, request, &timeline)?,
+            topics: topics(&metadata, request, options, at_ms)?,
+            erased_id_last: erased_id_last(&timeline.first, &timeline.latest),
             ..RestorePlan::default()
         };
+        plan.notes.extend(faults.iter().map(|fault| format!("{fault}; it may have had erasures")));
+        add_erasures(&mut plan, &metadata, &timeline.latest.erasures);
+        self.cut_chains(&mut plan, &metadata, &timeline).await?;
+        note_newer(&mut plan, &timeline.latest);
+        if request.topic.is_empty() {
+            self.note_removed(&mut plan, &metadata, &timeline.latest).await?;
+        }
+        Ok(plan)
+    }
+
+    /// Adds the chains, the offsets and the outcomes of transactions.
+    async fn cut_chains(
+        &self,
+        plan: &mut RestorePlan,
+        metadata: &MetadataState,
+        timeline: &Timeline<'_>,
+    ) -> BackupResult<()> {
+        let (at_ms, is_cluster) = (plan.at_ms, plan.request.iter().all(|it| it.topic.is_empty()));
         let coordinators =
             (GroupId::COORDINATOR_FIRST.0..).take(metadata.coordinator_count() as usize);
         let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.group);
@@ -65,6 +95,11 @@ impl Backup {
         for table in &mut tables {
             committed.iter().for_each(|it| table.apply_marker(it, Decision::Commit));
             plan.offsets.extend(commits(table, &plan.topics, at_ms));
+            let keys = table.transactions().idempotency_keys().filter(|_| is_cluster);
+            plan.idempotency_keys.extend(keys.map(|key| {
+                let time = EntryTime::from_ms(at_ms);
+                GroupCommand::Transactions { commands: vec![key], time }.encode()
+            }));
         }
         plan.committed.extend(committed.iter().map(|transaction| {
             let mut writer = Writer::default();
@@ -81,17 +116,59 @@ impl Backup {
                 chain.chunks.retain(|chunk| chunk.start < chain.end);
                 (partition.chain, through_ms) = (Some(chain), through_ms.min(own_ms));
             }
-            plan.notes.extend((through_ms < at_ms).then(|| match through_ms {
+            let groups = topic.partitions.iter().map(|it| group_in(&timeline.latest, it.group));
+            let is_last = groups.flatten().next().is_none()
+                && plan.request.iter().all(|request| request.at_ms.is_none());
+            plan.notes.extend((through_ms < at_ms || is_last).then(|| match through_ms {
                 0 => format!("the backup has no records of a partition of {}", topic.topic),
                 ms => {
                     format!("{} was deleted; the backup has it through {}", topic.topic, Moment(ms))
                 }
             }));
         }
-        Ok(plan)
+        Ok(())
     }
 
-    /// Stores a plan beside the backup that it reads, which keeps its objects from deletion.
+    /// Notes the users, rules and tokens that come back although they were removed later.
+    async fn note_removed(
+        &self,
+        plan: &mut RestorePlan,
+        metadata: &MetadataState,
+        latest: &Manifest,
+    ) -> BackupResult<()> {
+        let chain = group_in(latest, GroupId::METADATA.0).and_then(|it| it.chain.clone());
+        let chain = chain.unwrap_or_default();
+        let newest = match self.replay_metadata(&chain, chain.end, |_, _| false).await {
+            Err(error) if error.is_loss() => {
+                plan.notes.push(format!("{error}; users may have been removed since"));
+                return Ok(());
+            }
+            newest => newest?,
+        };
+        let removed = metadata.access().users.keys();
+        let removed = removed.filter(|user| !newest.access().users.contains_key(*user));
+        plan.removed_users.extend(removed.map(ToString::to_string));
+        let rules = |it: &MetadataState| {
+            let changes = it.access().as_changes().changes.into_iter();
+            BTreeSet::from_iter(changes.filter_map(|change| match change {
+                AccessChange::AddRule(rule) => Some(rule),
+                _ => None,
+            }))
+        };
+        let (then, now) = (metadata.access(), newest.access());
+        let tokens = then.tokens.keys().filter(|id| !now.tokens.contains_key(id));
+        let passwords = then
+            .users
+            .iter()
+            .filter(|(user, it)| now.users.get(*user).is_some_and(|new| new != *it));
+        let count = rules(metadata).difference(&rules(&newest)).count()
+            + tokens.count()
+            + passwords.count();
+        plan.removed_grants = count.try_into().unwrap_or(u32::MAX);
+        Ok(())
+    }
+
+    /// A plan in the folder that it reads keeps its objects from deletion.
     pub async fn save_plan(&self, id: &str, plan: &RestorePlan) -> BackupResult<()> {
         self.put_message(&format!("restores/{id}"), plan).await
     }
@@ -108,19 +185,29 @@ impl Backup {
         let group = GroupId::METADATA.0;
         let history = timeline.histories(&[group]).await?.remove(&group).unwrap_or_default();
         let end = self.cut(&history, timeline.at_ms).await?;
-        let damaged = self.damaged("bases/1");
-        let base = self.pages(&history.chain).try_next().await?.map(MetadataState::decode_snapshot);
+        // A topic's newest moment may be that of the round in which it was deleted.
+        let is_deletion = |entry: &Entry, command: &MetadataCommand| {
+            matches!(command, MetadataCommand::DeleteTopic { name, .. }
+                if request.at_ms.is_none()
+                    && name.as_str() == request.topic
+                    && entry.time_ms >= timeline.at_ms)
+        };
+        self.replay_metadata(&history.chain, end, is_deletion).await
+    }
+
+    /// Applies the entries below `end`, and before the first for which `ends` holds.
+    async fn replay_metadata(
+        &self,
+        chain: &Chain,
+        end: u64,
+        ends: impl Fn(&Entry, &MetadataCommand) -> bool + Send,
+    ) -> BackupResult<MetadataState> {
+        let damaged = self.damaged(chain.pages.first().map_or("bases/1", String::as_str));
+        let base = self.pages(chain).try_next().await?.map(MetadataState::decode_snapshot);
         let mut metadata = base.transpose().map_err(&damaged)?.unwrap_or_default();
-        for entry in self.entries(&history.chain, history.chain.start..end).try_concat().await? {
+        for entry in self.entries(chain, chain.start..end).try_concat().await? {
             match decoded(&entry, MetadataCommand::decode).map_err(&damaged)? {
-                // A topic's newest moment may be that of the round in which it was deleted.
-                Some(MetadataCommand::DeleteTopic { name, .. })
-                    if request.at_ms.is_none()
-                        && name.as_str() == request.topic
-                        && entry.time_ms >= timeline.at_ms =>
-                {
-                    break;
-                }
+                Some(command) if ends(&entry, &command) => break,
                 Some(command) => drop(metadata.apply(entry.position, &command)),
                 None => metadata.apply_blank(entry.position),
             }
@@ -230,47 +317,71 @@ fn undelivered_commits(table: &GroupTable) -> impl Iterator<Item = &Transaction>
     active.filter(|(_, active)| active.decision == Some(Decision::Commit)).map(|it| it.0)
 }
 
-/// The newest moment of a topic, or of all if `topic` is empty.
-fn newest_ms(latest: &Manifest, topic: &str) -> BackupResult<u64> {
-    let needed = latest.groups.iter().filter(|it| it.topic.is_empty() || it.topic == topic);
-    let newest_ms = if topic.is_empty() {
+/// Whether a restore needs the groups of this topic, or those of the tables if it is empty.
+pub(crate) fn needs(request: &RestoreRequest, options: &RestoreOptions, topic: &str) -> bool {
+    let is_left_out = options.without.iter().any(|name| name == topic);
+    topic.is_empty() || topic == request.topic || (request.topic.is_empty() && !is_left_out)
+}
+
+/// The newest moment of the topics that are asked for.
+pub(crate) fn newest_ms(
+    latest: &Manifest,
+    request: &RestoreRequest,
+    options: &RestoreOptions,
+) -> BackupResult<u64> {
+    let topic = &request.topic;
+    let needed = latest.groups.iter().filter(|it| needs(request, options, &it.topic));
+    let newest_ms = if topic.is_empty() && options.without.is_empty() {
         through_ms(latest)
-    } else if needed.clone().any(|group| group.topic == topic) {
+    } else if needed.clone().any(|group| group.topic == *topic) {
         common_ms(needed).or(through_ms(latest))
     } else {
-        latest.deleted.iter().rfind(|deleted| deleted.topic == topic).map(|it| it.through_ms)
+        latest.deleted.iter().rfind(|deleted| deleted.topic == *topic).map(|it| it.through_ms)
     };
     newest_ms.ok_or_else(|| missing(format!("the backup has no topic {topic}")))
 }
 
-/// The topics to restore, without their chains.
+/// Notes what the backup has beyond the plan's moment.
+fn note_newer(plan: &mut RestorePlan, latest: &Manifest) {
+    let groups = plan.topics.iter().flat_map(|topic| &topic.partitions);
+    let groups = Vec::from_iter(groups.filter_map(|it| group_in(latest, it.group)));
+    let newest_ms = groups.iter().map(|group| group.through_ms).max().unwrap_or(0);
+    if newest_ms <= plan.at_ms {
+        return;
+    }
+    let behind = groups.iter().filter(|group| group.through_ms < newest_ms);
+    let behind = Vec::from_iter(BTreeSet::from_iter(behind.map(|group| group.topic.as_str())));
+    let advice = match behind.join(", ") {
+        names if names.is_empty() => String::new(),
+        names => format!(", but not for {names}; --without TOPIC leaves a topic out"),
+    };
+    plan.notes.push(format!("the backup has newer moments, through {}{advice}", Moment(newest_ms)));
+}
+
+/// The topics to restore, without their chains and erasures.
 fn topics(
     metadata: &MetadataState,
     request: &RestoreRequest,
-    timeline: &Timeline<'_>,
+    options: &RestoreOptions,
+    at_ms: u64,
 ) -> BackupResult<Vec<TopicPlan>> {
-    let wanted = metadata.topics().iter().filter(|(name, topic)| match request.topic.as_str() {
-        "" => !SYSTEM_TOPIC_IDS.contains(&topic.id),
-        wanted => name.as_str() == wanted,
+    let wanted = metadata.topics().iter().filter(|(name, topic)| {
+        needs(request, options, name.as_str())
+            && !(request.topic.is_empty() && SYSTEM_TOPIC_IDS.contains(&topic.id))
     });
     let topics = Vec::from_iter(wanted.map(|(name, topic)| {
-        let topic_id = Bytes::copy_from_slice(topic.id.0.as_bytes());
-        // From the latest manifest, which also has the erasures after the moment.
-        let erasures = timeline.latest.erasures.iter().filter(|it| it.topic_id == topic_id);
-        let erasures = erasures.filter(|_| !zoo::is(Bug::RestoreForgetsErasure)).cloned().collect();
         let partition = |group: &GroupId| PartitionPlan { group: group.0, chain: None };
         let new_name = Some(request.new_name.as_str()).filter(|name| !name.is_empty());
         TopicPlan {
             topic: name.to_string(),
             new_name: new_name.unwrap_or(name.as_str()).to_owned(),
             partitions: topic.partitions.iter().map(partition).collect(),
-            topic_id,
-            erasures,
+            topic_id: Bytes::copy_from_slice(topic.salt().0.as_bytes()),
+            ..TopicPlan::default()
         }
     }));
     if topics.is_empty() && !request.topic.is_empty() {
-        let (topic, moment) = (&request.topic, Moment(timeline.at_ms));
-        return Err(missing(format!("there was no topic {topic} at {moment}")));
+        return Err(missing(format!("there was no topic {} at {}", request.topic, Moment(at_ms))));
     }
     Ok(topics)
 }

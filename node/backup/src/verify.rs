@@ -1,23 +1,26 @@
-//! Verifies a backup without its cluster: reads what each kept manifest names, and checks its
-//! hashes. Manifests share most of their objects, and each is read once.
+//! Verifies a backup without its cluster: all kept manifests, or what one restore needs. It says
+//! which objects are lost, and which moments that costs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use node_core::blocks::{Block, BlockCursor, RemoteSegment, SegmentName};
-use node_core::codec::DecodeError;
-use node_core::groups::GroupTable;
-use node_core::ids::{ClusterId, GroupId};
-use node_core::metadata::MetadataState;
-use node_core::partition::{CleanStep, LogCommand, PartitionState, Sealed, SnapshotPage};
+use futures::{StreamExt as _, stream};
+use node_core::ids::ClusterId;
 use node_objects::StoreError;
-use quipu_proto::peer::v1::{Chain, Chunk};
-use quipu_proto::v1::RestoreRequest;
+use quipu_proto::peer::v1::gap::Kind;
+use quipu_proto::peer::v1::{Chain, Gap, Manifest, RestorePlan, Suspect};
+use quipu_proto::v1::{BackupGap, RestoreOptions, RestoreRequest};
 
-use crate::{Backup, BackupError, BackupResult, REQUESTS_AT_ONCE, through_ms};
+use crate::check::{Checker, Faults};
+use crate::plan::{needs, newest_ms};
+use crate::round::{covers, gap, note_broken, open_gaps, public_gaps};
+use crate::{
+    Backup, BackupError, BackupResult, Moment, Newest, REQUESTS_AT_ONCE, extend, group_in,
+    through_ms,
+};
 
-/// Remote segments that are in memory at a time.
-const SEGMENTS_AT_ONCE: usize = 4;
+const LOSSES: [Kind; 2] = [Kind::Missing, Kind::Damaged];
+/// The objects that the refusal of a restore names.
+const FAULTS_NAMED_MAX: usize = 10;
 
 #[derive(Debug, Default)]
 pub struct Verified {
@@ -28,187 +31,267 @@ pub struct Verified {
     pub bytes: u64,
     /// Empty if the backup is whole.
     pub faults: BTreeSet<String>,
+    /// Also those that no fault has caused.
+    pub gaps: Vec<BackupGap>,
+    /// The topics that have moments beyond `through_ms`, each with its newest.
+    pub newer: BTreeMap<String, u64>,
+    /// The segments that the newest moment lacks.
+    pub suspects: Vec<Suspect>,
+    is_quick: bool,
+    losses: Vec<Gap>,
+    /// The groups whose newest chain has lost a part, each with that chain's number.
+    damaged: BTreeMap<u32, u64>,
 }
 
-/// One verification. It goes from the newest manifest to the oldest.
+/// One verification. It goes from the oldest manifest to the newest.
 struct Walk<'a> {
-    backup: &'a Backup,
-    is_quick: bool,
-    sequence: u64,
-    sequence_latest: u64,
-    /// The listings of the clusters' folders.
-    objects: BTreeMap<ClusterId, BTreeSet<String>>,
-    /// The bases and chunks that were seen, by object and position.
-    parts: BTreeSet<(String, u64)>,
-    segments: BTreeSet<SegmentName>,
-    bytes: u64,
+    checker: Checker<'a>,
+    /// The last one that could be read.
+    previous: Manifest,
+    /// Why one after it could not.
+    skipped: Option<BackupError>,
+    gaps: Vec<Gap>,
     /// Each with the newest manifest that has it.
     faults: BTreeMap<String, u64>,
+    last: BTreeMap<u32, Faults>,
 }
 
 impl Backup {
-    /// With `is_quick`, remote segments and earlier manifests' entries are only looked for.
-    /// `progress` gets the bytes so far.
+    /// With `is_quick`, objects with records are only looked for. `progress` gets the bytes so far.
     pub async fn verify(
         &self,
         is_quick: bool,
         progress: impl Fn(u64) + Send + Sync,
     ) -> BackupResult<Verified> {
+        self.walk(is_quick, BTreeMap::new(), progress).await
+    }
+
+    /// Plans a restore, and checks all objects that it needs. An error names those that are lost,
+    /// and what can be restored instead.
+    pub async fn checked_plan(
+        &self,
+        request: &RestoreRequest,
+        options: &RestoreOptions,
+    ) -> BackupResult<(RestorePlan, BTreeSet<ClusterId>)> {
+        match self.plan(request, options).await {
+            Ok(plan) => self.check_plan(&plan).await.map(|folders| (plan, folders)),
+            Err(error) if error.is_loss() => {
+                Err(self.refusal(request, options, vec![(String::new(), error)]).await?)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Checks all objects of a plan's partitions. Returns the folders that have their segments.
+    pub async fn check_plan(&self, plan: &RestorePlan) -> BackupResult<BTreeSet<ClusterId>> {
+        let (request, options) = (plan.request.clone(), plan.options.clone());
+        let (request, options) = (request.unwrap_or_default(), options.unwrap_or_default());
+        let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions);
+        let chains = partitions.filter_map(|it| Some((it.group, it.chain.as_ref()?))).collect();
+        let mut checker = Checker::new(self, options.quick).await?;
+        let mut found = checker.check(chains).await?;
+        let mut faults = Vec::new();
+        for topic in &plan.topics {
+            for own in topic.partitions.iter().filter_map(|it| found.remove(&it.group)) {
+                faults.extend(own.errors().map(|error| (topic.topic.clone(), error.clone())));
+            }
+        }
+        if faults.is_empty() {
+            Ok(checker.folders())
+        } else {
+            Err(self.refusal(&request, &options, faults).await?)
+        }
+    }
+
+    /// `faults` are those of topics, or of the tables.
+    async fn refusal(
+        &self,
+        request: &RestoreRequest,
+        options: &RestoreOptions,
+        faults: Vec<(String, BackupError)>,
+    ) -> BackupResult<BackupError> {
+        let texts = BTreeSet::from_iter(faults.iter().map(|(_, error)| error.to_string()));
+        let more = texts.len().saturating_sub(FAULTS_NAMED_MAX);
+        let mut text = Vec::from_iter(texts.into_iter().take(FAULTS_NAMED_MAX));
+        text.extend((more > 0).then(|| format!("{more} more objects are missing or damaged")));
+        let known = faults.iter().filter_map(|(_, it)| Some((it.object()?.to_owned(), it.clone())));
+        let verified = match self.walk(true, known.collect(), |_| {}).await {
+            Err(error) if error.is_loss() => Verified::default(),
+            verified => verified?,
+        };
+        let latest = self.latest().await.ok().flatten().unwrap_or_default();
+        let mut ms = request.at_ms.or(newest_ms(&latest, request, options).ok()).unwrap_or(0);
+        let gaps = verified.gaps.iter().filter(|gap| needs(request, options, &gap.topic));
+        let topics = faults.iter().map(|(topic, _)| topic.as_str()).filter(|it| !it.is_empty());
+        let mut topics = BTreeSet::from_iter(topics);
+        let losses = public_gaps(&verified.losses);
+        let lost = losses.iter().filter(|it| needs(request, options, &it.topic) && covers(it, ms));
+        topics.extend(lost.map(|gap| gap.topic.as_str()));
+        // The latest gap comes first, so each earlier one is met after it.
+        gaps.rev().for_each(|gap| ms = if covers(gap, ms) { gap.after_ms } else { ms });
+        text.push(match ms >= verified.since_ms.max(1) && Some(ms) != request.at_ms {
+            true => format!("the newest moment that needs none of them is --at {}", Moment(ms)),
+            false => "no earlier moment is whole".to_owned(),
+        });
+        if request.topic.is_empty() && !topics.is_empty() && !topics.contains("") {
+            let flags = Vec::from_iter(topics.iter().map(|topic| format!("--without {topic}")));
+            text.push(format!("{} restores all other topics", flags.join(" ")));
+        }
+        Ok(BackupError::Missing(format!("nothing is restored: {}", text.join("; "))))
+    }
+
+    async fn walk(
+        &self,
+        is_quick: bool,
+        known: BTreeMap<String, BackupError>,
+        progress: impl Fn(u64) + Send + Sync,
+    ) -> BackupResult<Verified> {
         let incomplete = || BackupError::Missing("its first backup is not complete".to_owned());
-        let latest = self.latest().await?.filter(|it| it.since_ms > 0).ok_or_else(incomplete)?;
+        let Newest { manifest, faults, .. } = self.newest().await?;
+        let latest = manifest.filter(|it| it.since_ms > 0).ok_or_else(incomplete)?;
         let through_ms = through_ms(&latest).ok_or_else(incomplete)?;
         let mut walk = Walk {
-            backup: self,
-            is_quick,
-            sequence: latest.sequence,
-            sequence_latest: latest.sequence,
-            objects: BTreeMap::new(),
-            parts: BTreeSet::new(),
-            segments: BTreeSet::new(),
-            bytes: 0,
-            faults: BTreeMap::new(),
+            checker: Checker::new(self, is_quick).await?,
+            previous: Manifest::default(),
+            skipped: None,
+            gaps: latest.gaps.iter().filter(|gap| gap.kind() == Kind::Deleted).cloned().collect(),
+            faults: faults.iter().map(|fault| (fault.to_string(), u64::MAX)).collect(),
+            last: BTreeMap::new(),
         };
-        walk.note(self.plan(&RestoreRequest::default()).await);
-        let reads = (latest.oldest..=latest.sequence).rev().map(|it| self.manifest(it));
-        let mut manifests = stream::iter(Vec::from_iter(reads)).buffered(REQUESTS_AT_ONCE);
-        while let Some(manifest) = manifests.next().await {
-            for group in walk.note(manifest).unwrap_or_default().groups {
-                walk.check_chain(GroupId(group.group), &group.chain.unwrap_or_default()).await?;
-                progress(walk.bytes);
+        walk.checker.known = known;
+        let reads = stream::iter(latest.oldest..=latest.sequence);
+        let mut reads = reads
+            .map(|it| async move { (it, self.manifest(it).await) })
+            .boxed()
+            .buffered(REQUESTS_AT_ONCE);
+        while let Some((sequence, manifest)) = reads.next().await {
+            match manifest {
+                Ok(manifest) => walk.take(manifest).await?,
+                Err(error) if error.is_loss() => {
+                    walk.faults.insert(error.to_string(), sequence);
+                    walk.skipped = Some(error);
+                }
+                Err(error) => return Err(error),
             }
-            walk.sequence -= 1;
+            progress(walk.checker.bytes);
         }
         // A running cluster deletes what leaves its window meanwhile.
-        let oldest = self.latest().await?.map_or(0, |latest| latest.oldest);
+        let Manifest { oldest, since_ms, .. } = self.latest().await?.ok_or_else(incomplete)?;
         walk.faults.retain(|_, sequence| *sequence >= oldest);
-        let topics = latest.groups.iter().map(|it| &it.topic).filter(|topic| !topic.is_empty());
-        Ok(Verified {
-            since_ms: latest.since_ms,
-            through_ms,
-            topics: BTreeSet::from_iter(topics).len(),
-            bytes: walk.bytes,
-            faults: walk.faults.into_keys().collect(),
-        })
+        walk.gaps
+            .retain(|it| it.moments.iter().any(|it| it.before_ms.is_none_or(|ms| ms > since_ms)));
+        if oldest > latest.sequence {
+            walk.gaps.clear();
+            walk.last.clear();
+        }
+        Ok(Verified { since_ms, through_ms, is_quick, ..walk.finish(&latest) })
+    }
+}
+
+impl Verified {
+    /// Of a backup that could not be read at all.
+    #[must_use]
+    pub fn failed(error: &BackupError) -> Self {
+        Self { faults: [error.to_string()].into(), ..Self::default() }
     }
 
-    /// Returns the base's remote segments.
-    async fn check_base(&self, group: GroupId, chain: &Chain) -> BackupResult<Vec<RemoteSegment>> {
-        let damaged = self.damaged(chain.pages.first().map_or("bases", String::as_str));
-        let mut pages = self.pages(chain);
-        if let Some(snapshot) = pages.try_next().await? {
-            check_snapshot(group, snapshot).map_err(&damaged)?;
-        }
-        while let Some(page) = pages.try_next().await? {
-            match BlockCursor::begins(&page) {
-                true => drop(BlockCursor::decode(page).map_err(&damaged)?),
-                false => drop(SnapshotPage::decode(page).map_err(&damaged)?),
+    /// Puts what a scrub has found into the next manifest, whose groups then get new bases.
+    pub fn note_in(&self, next: &mut Manifest) {
+        let kinds = if self.is_quick { &LOSSES[..1] } else { &LOSSES };
+        next.gaps.retain(|gap| !kinds.contains(&gap.kind()));
+        let is_new = |gap: &&Gap| !next.gaps.contains(gap);
+        next.gaps.extend(Vec::from_iter(self.losses.iter().filter(is_new).cloned()));
+        for group in &mut next.groups {
+            let number = group.chain.as_ref().map(|chain| chain.number);
+            if number.is_some() && self.damaged.get(&group.group).copied() == number {
+                group.damaged_number = group.damaged_number.max(next.sequence);
             }
         }
-        self.base_segments(chain).await
-    }
-
-    /// Returns the remote segments that its entries add to the chain's base.
-    async fn check_chunk(
-        &self,
-        group: GroupId,
-        chain: &Chain,
-        chunk: &Chunk,
-    ) -> BackupResult<Vec<RemoteSegment>> {
-        let mut segments = Vec::new();
-        for entry in self.read_chunk(chunk, chain.start..chain.end).await? {
-            if group >= GroupId::PARTITION_FIRST
-                && let Ok(LogCommand::Clean(clean)) = LogCommand::decode(entry.command)
-                && let CleanStep::Store { segment, .. } = clean.step
-                && clean.generation >= chain.generation
-            {
-                segments.push(*segment);
-            }
-        }
-        Ok(segments)
-    }
-
-    async fn check_segment(&self, segment: &RemoteSegment) -> BackupResult<()> {
-        let (name, range) = (segment.name.to_string(), segment.index_range());
-        let object = self.store.get_range(&name, 0..range.end).await?;
-        let slice = |range: std::ops::Range<u64>| {
-            let at = |position| usize::try_from(position).expect("the object is in memory");
-            object.slice(at(range.start)..at(range.end))
-        };
-        let check = || {
-            let index = segment.read_index(slice(range.clone()))?;
-            (0..index.block_count()).try_for_each(|number| {
-                let block = Block::new(index.block_index(number)?, slice(index.data_range(number)));
-                block
-                    .map(drop)
-                    .ok_or(DecodeError::Invalid { what: "block", reason: "its hash is wrong" })
-            })
-        };
-        check().map_err(|reason| BackupError::Damaged { name, reason })
     }
 }
 
 impl Walk<'_> {
-    /// Fails only if the store can't be listed.
-    async fn check_chain(&mut self, group: GroupId, chain: &Chain) -> BackupResult<()> {
-        let (backup, mut segments) = (self.backup, Vec::new());
-        if chain.pages.first().is_some_and(|first| self.parts.insert((first.clone(), 0))) {
-            self.bytes += chain.page_bytes;
-            segments = self.note(backup.check_base(group, chain).await).unwrap_or_default();
-        }
-        let mut reads = Vec::new();
-        for chunk in &chain.chunks {
-            if self.parts.insert((chunk.object.clone(), chunk.position)) {
-                self.bytes += chunk.bytes;
-                // Only entries name the newest segments.
-                match self.is_quick && self.sequence < self.sequence_latest {
-                    true => self.look_for(backup.cluster, backup.name(&chunk.object)).await?,
-                    false => reads.push(backup.check_chunk(group, chain, chunk)),
-                }
+    async fn take(&mut self, manifest: Manifest) -> BackupResult<()> {
+        let chains = manifest.groups.iter().filter_map(|it| Some((it.group, it.chain.as_ref()?)));
+        self.last = self.checker.check(chains.collect()).await?;
+        let mut damaged = BTreeMap::new();
+        for (group, faults) in &self.last {
+            let topic = group_in(&manifest, *group).map_or("", |group| &group.topic);
+            for error in faults.errors() {
+                self.faults.insert(error.to_string(), manifest.sequence);
+                damaged.entry(topic).or_insert(error);
             }
         }
-        let mut reads = stream::iter(reads).buffered(REQUESTS_AT_ONCE);
-        while let Some(read) = reads.next().await {
-            segments.extend(self.note(read).unwrap_or_default());
+        let (previous, skipped) = (&self.previous, self.skipped.take());
+        if let Some(error) = skipped.as_ref().filter(|_| !continues(&manifest, previous)) {
+            let mut gap = loss("", previous.through_ms, error);
+            gap.moments.iter_mut().for_each(|it| it.before_ms = Some(manifest.finished_ms));
+            self.gaps.push(gap);
         }
-        segments.retain(|segment| self.segments.insert(segment.name));
-        let mut reads = Vec::new();
-        for segment in &segments {
-            self.bytes += segment.index_range().end;
-            match self.is_quick {
-                true => self.look_for(segment.name.cluster, segment.name.to_string()).await?,
-                false => reads.push(backup.check_segment(segment)),
-            }
+        for gap in open_gaps(&mut self.gaps, &LOSSES) {
+            gap.before_ms =
+                damaged.remove(gap.topic.as_str()).map_or(Some(manifest.finished_ms), |_| None);
         }
-        let mut reads = stream::iter(reads).buffered(SEGMENTS_AT_ONCE);
-        while let Some(read) = reads.next().await {
-            self.note(read);
+        self.gaps.extend(damaged.iter().map(|(topic, it)| loss(topic, previous.through_ms, it)));
+        match previous.sequence {
+            0 => self
+                .gaps
+                .extend(manifest.gaps.iter().filter(|it| it.kind() == Kind::Broken).cloned()),
+            _ => note_broken(&mut self.gaps, &manifest, previous),
         }
+        self.previous = manifest;
         Ok(())
     }
 
-    async fn look_for(&mut self, cluster: ClusterId, name: String) -> BackupResult<()> {
-        if !self.objects.contains_key(&cluster) {
-            let listed = self.backup.store.list(&cluster.0.to_string(), Some).await?;
-            self.objects.insert(cluster, listed.into_iter().collect());
+    fn finish(self, latest: &Manifest) -> Verified {
+        let mut newest = BTreeMap::new();
+        for group in latest.groups.iter().filter(|group| !group.topic.is_empty()) {
+            let ms = newest.entry(group.topic.clone()).or_insert(u64::MAX);
+            *ms = group.through_ms.min(*ms);
         }
-        if !self.objects[&cluster].contains(&name) {
-            self.note::<()>(Err(StoreError::NotFound(name).into()));
-        }
-        Ok(())
-    }
-
-    fn note<T>(&mut self, result: BackupResult<T>) -> Option<T> {
-        let note = |error: BackupError| {
-            self.faults.entry(error.to_string()).or_insert(self.sequence);
+        let mut verified = Verified {
+            topics: newest.len(),
+            newer: newest.into_iter().filter(|(_, ms)| *ms > latest.through_ms).collect(),
+            bytes: self.checker.bytes,
+            faults: self.faults.into_keys().collect(),
+            gaps: public_gaps(&self.gaps),
+            losses: self.gaps.into_iter().filter(|gap| LOSSES.contains(&gap.kind())).collect(),
+            ..Verified::default()
         };
-        result.map_err(note).ok()
+        for (group, Faults { parts, segments }) in self.last {
+            let chain = group_in(latest, group).and_then(|group| group.chain.as_ref());
+            verified
+                .damaged
+                .extend(chain.filter(|_| !parts.is_empty()).map(|it| (group, it.number)));
+            let suspects = segments.iter().map(|it| Suspect { group, segment: it.0.encode() });
+            verified.suspects.extend(suspects);
+        }
+        verified
     }
 }
 
-fn check_snapshot(group: GroupId, snapshot: bytes::Bytes) -> Result<(), DecodeError> {
-    match group {
-        GroupId::METADATA => MetadataState::decode_snapshot(snapshot).map(drop),
-        _ if group < GroupId::PARTITION_FIRST => GroupTable::decode_snapshot(snapshot).map(drop),
-        _ => PartitionState::from_checkpoint(Sealed::split(snapshot)?.0).map(drop),
+impl Faults {
+    fn errors(&self) -> impl Iterator<Item = &BackupError> {
+        self.parts.iter().chain(self.segments.iter().map(|(_, error)| error))
     }
+}
+
+fn loss(topic: &str, after_ms: u64, error: &BackupError) -> Gap {
+    let is_missing =
+        matches!(error, BackupError::Store(StoreError::NotFound(_))) || !error.is_loss();
+    gap(if is_missing { Kind::Missing } else { Kind::Damaged }, topic, after_ms, error.to_string())
+}
+
+/// Whether a restore needs no manifest between these two.
+fn continues(later: &Manifest, earlier: &Manifest) -> bool {
+    let is_kept = earlier.groups.iter().all(|group| group_in(later, group.group).is_some());
+    let is_joined = later.groups.iter().all(|group| {
+        let before = group_in(earlier, group.group).and_then(|it| it.chain.as_ref());
+        let mut chain = Chain { end: before.map_or(0, |chain| chain.end), ..Chain::default() };
+        group.chain.iter().all(|after| {
+            extend(&mut chain, &after.chunks);
+            chain.end >= after.end
+        })
+    });
+    earlier.sequence > 0 && is_kept && is_joined
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use node_core::codec::Writer;
 use node_core::ids::GroupId;
-use node_core::partition::LogCommand;
+use node_core::partition::{Clean, LogCommand};
 use node_objects::PutMode;
 use quipu_proto::peer::v1::Chunk;
 
@@ -42,6 +42,7 @@ pub fn encode_chunk(entries: &[Entry]) -> (Chunk, Bytes) {
         end: start + entries.len() as u64,
         time_max_ms: entries.iter().map(|entry| entry.time_ms).max().unwrap_or(0),
         has_transactions: entries.iter().any(|it| LogCommand::has_transactions(&it.command)),
+        changes_segments: Some(entries.iter().any(|it| Clean::changes_segments(&it.command))),
         ..Chunk::default()
     };
     (chunk, writer.finish_with_checksum())
@@ -85,6 +86,21 @@ impl ObjectWriter {
             self.backup.store.put(&name, parts, PutMode::Overwrite).await?;
         }
         Ok(())
+    }
+
+    /// Fails unless the store has all objects so far.
+    pub async fn confirm(&self) -> BackupResult<()> {
+        for number in 0..self.count {
+            let name = self.backup.name(&format!("{}-{number}", self.stem));
+            self.backup.store.get_range(&name, 0..1).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether it has uploaded nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
     }
 
     fn new(backup: Backup, stem: String, shared_since_ms: Option<u64>) -> Self {

@@ -191,6 +191,16 @@ bugs! {
         "a remote segment is deleted while a command can still add it";
     RestoreForgetsErasure: "restore-forgets-erasure",
         "a restore ignores the erasures after its moment";
+    StoreBelieved: "store-believed",
+        "rounds and uploads go on in a store that lacks the last round";
+    FreedUnseen: "freed-unseen",
+        "records leave the nodes although nobody has read their segment back";
+    UntieredStaysRemote: "untiered-stays-remote",
+        "an erasure or a restore leaves a topic without the tier in the store alone";
+    TimeInMemory: "time-in-memory",
+        "the metadata's commands have no time, so the backup dates them by their upload";
+    RestoreServesEarly: "restore-serves-early",
+        "restored topics serve before their groups have their offsets";
     RestoreTearsTransaction: "restore-tears-transaction",
         "a restore cuts each log by its own clock, and leaves it there";
     RuleOutputsFirst: "rule-outputs-first",

@@ -226,7 +226,7 @@ pub(super) async fn delete(
         let (code, message) = match (is_clear, &name) {
             (Ok(()), Some(name)) => {
                 let deleted = topics::delete(ctx, names::topic(name)).await;
-                code_and_message(&deleted.map(|id| result.topic_id = id.0))
+                code_and_message(&deleted.map(|deleted| result.topic_id = deleted.id.0))
             }
             (Ok(()), None) => (ResponseError::UnknownTopicId.code(), None),
             (refused, _) => code_and_message(&refused),

@@ -20,11 +20,14 @@ mod tests;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep_until};
 
 pub use self::settings::open;
 
@@ -87,17 +90,32 @@ pub enum Observed<'a> {
 pub struct Store {
     objects: Arc<dyn ObjectStore>,
     observe: Arc<dyn Fn(Observed<'_>) + Send + Sync>,
+    pace: Option<Arc<Pace>>,
+}
+
+/// Delays each answer until the requests before it have had their time.
+struct Pace {
+    bytes_per_second: u64,
+    request_min: Duration,
+    next: Mutex<Instant>,
 }
 
 impl Store {
     pub fn new(objects: Arc<dyn ObjectStore>) -> Self {
-        Self { objects, observe: Arc::new(|_| {}) }
+        Self { objects, observe: Arc::new(|_| {}), pace: None }
     }
 
     /// Has `observe` called after each request.
     #[must_use]
     pub fn observed(self, observe: impl Fn(Observed<'_>) + Send + Sync + 'static) -> Self {
         Self { observe: Arc::new(observe), ..self }
+    }
+
+    /// Limits the rate of its bytes, and gives each request at least `request_min`.
+    #[must_use]
+    pub fn paced(self, bytes_per_second: u64, request_min: Duration) -> Self {
+        let next = Mutex::new(Instant::now());
+        Self { pace: Some(Arc::new(Pace { bytes_per_second, request_min, next })), ..self }
     }
 
     pub async fn put(&self, name: &str, parts: Vec<Bytes>, mode: PutMode) -> StoreResult<()> {
@@ -173,6 +191,14 @@ impl Store {
             Err(error @ StoreError::Failed(_)) => Observed::Failed(error),
             _ => Observed::Done { sent_bytes, received_bytes },
         });
+        if let Some(pace) = &self.pace {
+            let seconds =
+                (sent_bytes + received_bytes) as f64 / pace.bytes_per_second.max(1) as f64;
+            let next = &mut *pace.next.lock().await;
+            *next =
+                Instant::now().max(*next) + Duration::from_secs_f64(seconds).max(pace.request_min);
+            sleep_until(*next).await;
+        }
         result
     }
 }

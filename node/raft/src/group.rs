@@ -451,6 +451,13 @@ impl RaftGroup {
         drop(self.raft.trigger().purge_log(u64::MAX).await);
     }
 
+    /// Purges the entries below `end`, as far as a finished snapshot has them.
+    pub async fn purge_below(&self, end: u64) {
+        if let Some(last) = end.checked_sub(1) {
+            drop(self.raft.trigger().purge_log(last).await);
+        }
+    }
+
     /// Stops this replica's tasks. Its data stays, and nothing more is written to it.
     pub async fn shutdown(&self) {
         drop(self.raft.shutdown().await);

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use node_backup::Moment;
 use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId, ReplicaId};
-use node_core::metadata::{MetadataCommand, MetadataState, Recover};
+use node_core::metadata::{GroupKind, GroupRecord, MetadataCommand, MetadataState, Recover};
 use node_core::partition::LogCommand;
 use node_core::position::RaftPosition;
 
@@ -69,7 +69,9 @@ impl Survivor {
         let cluster_id = lost.recovered(survivor, node_runtime::env::random_uuid());
         let address = self.metadata.nodes()[&survivor].address.to_string();
         let kept = self.replicas.iter().map(|(group, kept)| (*group, kept.id)).collect();
-        let command = MetadataCommand::Recover(Recover { cluster_id, survivor, kept }).encode();
+        let command = MetadataCommand::Recover(Recover { cluster_id, survivor, kept });
+        self.put_topic_ids(&command, &mut batch)?;
+        let command = command.encode();
         for (&group, Kept { id, end, .. }) in &self.replicas {
             let node = ReplicaNode { uuid: survivor.0, address: address.clone() };
             let entries = [
@@ -87,6 +89,24 @@ impl Survivor {
         NodeIdentity { cluster: Some(cluster_id), level, ..self.identity }.put(&mut batch);
         self.engine.write(batch, Durability::Synced).map_err(io::Error::other)?;
         Ok(cluster_id)
+    }
+
+    /// Gives the replicas the ids that their topics have after the recovery.
+    fn put_topic_ids(&self, command: &MetadataCommand, batch: &mut WriteBatch) -> io::Result<()> {
+        let mut recovered = self.metadata.clone();
+        let last = recovered.applied().ok_or(io::Error::other("the metadata is empty"))?;
+        recovered.apply(RaftPosition { index: last.index + 1, ..last }, command);
+        for record in manifest::list(&*self.engine).map_err(io::Error::other)? {
+            let mut replica = LocalReplica::of_manifest(&record).map_err(io::Error::other)?;
+            if let ReplicaKind::Partition { topic_id, .. } = &mut replica.kind
+                && let Some(GroupRecord { kind: GroupKind::Partition { topic, .. }, .. }) =
+                    recovered.groups().get(&replica.group)
+            {
+                *topic_id = *topic;
+                manifest::put(batch, &replica.to_manifest());
+            }
+        }
+        Ok(())
     }
 }
 
@@ -130,10 +150,14 @@ impl fmt::Display for Survivor {
         writeln!(
             f,
             "what the other nodes have acknowledged without this one is lost: records, group \
-             offsets, parts of transactions, topics and users"
+             offsets, parts of transactions, topics, users and erasures"
         )?;
         match self.metadata.settings().object_store() {
-            Some(url) => writeln!(f, "the backup may have more: see `quipu backup verify {url}`"),
+            Some(url) => writeln!(
+                f,
+                "the backup may have more: see `quipu backup verify {url}`; the erasures that it \
+                 has are repeated if the node reaches the store at its first start"
+            ),
             None => Ok(()),
         }
     }

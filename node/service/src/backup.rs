@@ -1,9 +1,13 @@
 //! The calls of backups and restores, and what the health check says of the object store.
 
 use futures::FutureExt as _;
+use node_core::access::SYSTEM_TOPIC_IDS;
+use node_core::ids::TopicName;
 use node_core::settings::{Edit, Scope, Settings};
 use quipu_proto::peer::v1 as pb;
-use quipu_proto::v1::{BackupStatus, ErrorCode, RestoreProgress, RestoreRequest};
+use quipu_proto::v1::{
+    BackupStatus, ErrorCode, RestoreOptions, RestoreProgress, RestoreRequest, RestoreWithRequest,
+};
 use tokio::time::Instant;
 
 use crate::access::{Operation, Resource};
@@ -11,6 +15,9 @@ use crate::error::ApiError;
 use crate::{ApiResult, RequestContext, names, route};
 use node_replica::cluster_node::{ClusterNode, StepError};
 use node_runtime::limits;
+
+const UNFENCE: &str = "use that cluster, or run `quipu backup enable --anew` here if this one should \
+                       go on";
 
 pub fn describe(ctx: &RequestContext) -> ApiResult<BackupStatus> {
     ctx.allow(Operation::Describe, Resource::CLUSTER)?;
@@ -28,57 +35,99 @@ pub async fn back_up(ctx: &RequestContext) -> ApiResult<BackupStatus> {
     visible(ctx, BackupStatus { now_ms, ..node.backup_status() })
 }
 
+/// The caller has checked the permission.
+pub async fn begin(ctx: &RequestContext, store: &str) -> ApiResult<BackupStatus> {
+    let node = ctx.cluster_node()?;
+    // As for any other change of the store.
+    ctx.allow(Operation::Alter, Resource::CLUSTER)?;
+    check_url(store)?;
+    if store.is_empty() {
+        return Err(ApiError::invalid("store: name the object store"));
+    }
+    node.begin_backup(store).await.map_err(of_step)?;
+    visible(ctx, node.backup_status())
+}
+
 /// It can bring back users and any topic, so it needs the permission to change users too.
-pub async fn restore(ctx: &RequestContext, request: RestoreRequest) -> ApiResult<RestoreProgress> {
+pub async fn restore(ctx: &RequestContext, call: RestoreWithRequest) -> ApiResult<RestoreProgress> {
     let node = ctx.cluster_node()?;
     ctx.allow(Operation::ClusterAction, Resource::CLUSTER)?;
-    let RestoreRequest { store, at_ms, topic, new_name, .. } = &request;
-    let what = format!("restore topic={topic:?} as={new_name:?} at_ms={at_ms:?}");
-    let checked = || {
-        let edit = Edit::parse("object.store.url", store);
-        let edited = Settings::default().edited(&Scope::Cluster, &[edit]);
-        edited.map_err(|error| ApiError::invalid(error.to_string()))?;
-        if topic.is_empty() && !new_name.is_empty() {
-            return Err(ApiError::invalid("a new name needs the topic that gets it"));
-        }
-        [topic, new_name]
-            .into_iter()
-            .filter(|it| !it.is_empty())
-            .try_for_each(|it| names::topic(it).map(drop))
-    };
-    let checked = checked();
+    let RestoreRequest { store, at_ms, topic, new_name, .. } =
+        call.request.clone().unwrap_or_default();
+    let options = call.options.clone().unwrap_or_default();
+    let RestoreOptions { rehearse, take_over, dry_run, cancel, .. } = options;
+    let flags = [(dry_run, " dry_run"), (take_over, " take_over"), (cancel, " cancel")];
+    let flags = String::from_iter(flags.iter().filter(|it| it.0).map(|it| it.1));
+    let what = format!("restore topic={topic:?} as={new_name:?} at_ms={at_ms:?}{flags}");
     let restored = async {
-        checked?;
-        node.restore(request.clone()).await.map_err(of_step)
+        check_url(&store)?;
+        let conflict = match topic.is_empty() {
+            true if !new_name.is_empty() => Some("a new name needs the topic that gets it"),
+            false if take_over || !options.without.is_empty() => {
+                Some("only the restore of a cluster takes over, or leaves topics out")
+            }
+            _ => (rehearse && take_over).then_some("a rehearsal does not take over"),
+        };
+        if let Some(conflict) = conflict {
+            return Err(ApiError::invalid(conflict));
+        }
+        let named = [&topic, &new_name].into_iter().filter(|it| !it.is_empty());
+        named.chain(&options.without).try_for_each(|it| names::topic(it).map(drop))?;
+        node.restore(call).await.map_err(of_step)
     };
     ctx.run_audited(Operation::Alter, Resource::CLUSTER, what, ctx.unless_stopped(restored).boxed())
         .await
 }
 
 pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
-    let concern = |trouble: &str, is_warning, what, advice: &str| pb::Concern {
-        trouble: trouble.to_owned(),
-        is_warning,
-        what,
-        advice: advice.to_owned(),
+    let mut concerns = Vec::new();
+    let mut add = |trouble: &str, is_warning, what: Option<String>, advice: &str| {
+        let (trouble, advice) = (trouble.to_owned(), advice.to_owned());
+        concerns.extend(what.map(|what| pb::Concern { trouble, is_warning, what, advice }));
     };
-    let failing = node.store_failure().map(|error| {
-        let advice = "check the store and the node's credentials; the disks keep all new records \
-                      meanwhile, and will fill";
-        concern("store_failing", true, error, advice)
-    });
-    let damaged = node.store_damage().map(|error| {
-        concern("store_damaged", true, error, "put the object back, or trim its records")
-    });
+    let advice = "check the store and the node's credentials; the disks keep all new records \
+                  meanwhile, and will fill";
+    add("store_failing", true, node.store_failure(), advice);
+    if !node.speaks_for_backup() {
+        return concerns;
+    }
+    let (status, see) = (node.backup_status(), "see `quipu backup status`");
+    let joined = |texts: Vec<String>| (!texts.is_empty()).then(|| texts.join("; "));
+    let failures = status.failures.iter().map(|it| format!("its {} fails: {}", it.job, it.error));
+    add("backup_failing", true, joined(failures.collect()), see);
+    let damaged = joined(status.damaged).map(|it| format!("the store has lost objects of {it}"));
+    let advice = "the nodes upload again what they have; put other objects back, or trim their \
+                  records; `quipu backup verify` names them";
+    add("store_damaged", true, damaged, advice);
     let behind = node.backup_overdue().map(|(age, mut problems)| {
         problems.insert(0, format!("the backup is {} s old", age.as_secs()));
-        concern("backup_behind", true, problems.join("; "), "see `quipu backup status`")
+        problems.join("; ")
     });
-    let first = node.awaits_first_backup().then(|| {
-        let what = "the first backup is not complete".to_owned();
-        concern("backup_incomplete", false, what, "see `quipu backup status`")
-    });
-    [failing, damaged, behind, first].into_iter().flatten().collect()
+    add("backup_behind", true, behind, see);
+    let first = node.awaits_first_backup().then(|| "the first backup is not complete".to_owned());
+    add("backup_incomplete", false, first, see);
+    add("store_keeps_erased", false, joined(status.warnings), see);
+    let fenced = Some(status.successor).filter(|it| !it.is_empty());
+    let fenced = fenced.map(|it| format!("cluster {it} has taken over, so appends are refused"));
+    add("taken_over", true, fenced, UNFENCE);
+    concerns
+}
+
+/// Refuses an append once another cluster has taken over. The cluster's own topics go on.
+pub(crate) async fn check_fence(node: &ClusterNode, topic: &TopicName) -> ApiResult<()> {
+    let Some(successor) = node.fenced_by().await else { return Ok(()) };
+    if node.metadata().topics().get(topic).is_some_and(|it| SYSTEM_TOPIC_IDS.contains(&it.id)) {
+        return Ok(());
+    }
+    let why =
+        format!("cluster {successor} was restored from this one's backup, and has taken over");
+    Err(ApiError::new(ErrorCode::PermissionDenied, format!("{why}; {UNFENCE}")))
+}
+
+fn check_url(store: &str) -> ApiResult<()> {
+    let edited =
+        Settings::default().edited(&Scope::Cluster, &[Edit::parse("object.store.url", store)]);
+    edited.map(drop).map_err(|error| ApiError::invalid(error.to_string()))
 }
 
 /// Leaves out the topics that the caller may not know of.
@@ -88,6 +137,8 @@ fn visible(ctx: &RequestContext, mut status: BackupStatus) -> ApiResult<BackupSt
         |topic: &str| names::topic(topic).is_ok_and(|it| is_visible(crate::access::topic(&it)));
     status.topics.retain(|it| knows(&it.topic));
     status.deleted.retain(|it| knows(&it.topic));
+    status.gaps.retain(|it| it.topic.is_empty() || knows(&it.topic));
+    status.restoring.retain(|it| knows(it));
     Ok(status)
 }
 

@@ -230,11 +230,18 @@ fn describe_in(
     Ok(describe_record(cluster_node, metadata, name, topic))
 }
 
-/// Deletes a topic, and waits until it can't acknowledge appends any more. Returns its id.
+/// A topic that was deleted.
+pub struct Deleted {
+    pub id: TopicId,
+    /// Set if the cluster's backup may lack its last records.
+    pub warning: Option<String>,
+}
+
+/// Deletes a topic, and waits until it can't acknowledge appends any more.
 pub async fn delete(
     ctx: &RequestContext,
     request: ApiResult<TopicName>,
-) -> Result<TopicId, ApiError> {
+) -> Result<Deleted, ApiError> {
     let cluster_node = ctx.cluster_node()?;
     let request = request?;
     let name = request.clone();
@@ -248,11 +255,13 @@ pub async fn delete(
     .await
 }
 
-async fn delete_in(cluster_node: Arc<ClusterNode>, name: TopicName) -> Result<TopicId, ApiError> {
+async fn delete_in(cluster_node: Arc<ClusterNode>, name: TopicName) -> Result<Deleted, ApiError> {
     // So that a restore has the topic's last records.
-    if cluster_node.metadata().topics().contains_key(&name) {
-        cluster_node.try_to_back_up().await;
-    }
+    let exists = route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
+    let warning = match exists.topics().contains_key(&name) {
+        true => cluster_node.back_up_topic(&name).await,
+        false => None,
+    };
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let metadata = route::fresh_metadata(&cluster_node, deadline).await?;
     let Some(topic) = metadata.topics().get(&name) else {
@@ -275,7 +284,8 @@ async fn delete_in(cluster_node: Arc<ClusterNode>, name: TopicName) -> Result<To
     let metadata = metadata.map_err(|_| ApiError::topic_not_gone(name.as_str()))?;
     let remains = metadata.remains_of(&name).chain(topic.partitions.iter().copied()).collect();
     if cluster_node.are_gone(remains, deadline).await {
-        Ok(topic.id)
+        warning.iter().for_each(|warning| tracing::warn!(warning, "a topic is deleted"));
+        Ok(Deleted { id: topic.id, warning })
     } else {
         Err(ApiError::topic_not_gone(name.as_str()))
     }

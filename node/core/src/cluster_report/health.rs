@@ -412,7 +412,7 @@ pub fn name_of(metadata: &MetadataState, id: GroupId, group: &GroupRecord) -> St
         GroupKind::Metadata => "metadata".to_owned(),
         GroupKind::Coordinator => format!("coordinator {id}"),
         GroupKind::Partition { topic, index } => {
-            let found = metadata.topics().iter().find(|(_, record)| record.id == topic);
+            let found = metadata.all_topics().find(|(_, record)| record.id == topic);
             found.map_or_else(|| format!("group {id}"), |(name, _)| format!("{name}/{index}"))
         }
     }

@@ -47,6 +47,12 @@ pub enum Scope {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings(Arc<BTreeMap<Scope, Overrides>>);
 
+/// Whether a setting of the cluster says where records or credentials are sent.
+#[must_use]
+pub fn is_destination(name: &str) -> bool {
+    [OBJECT_STORE.name, SCHEMA_REGISTRY.name, SQL_ADDRESS.name].contains(&name)
+}
+
 impl Overrides {
     /// The value that was set.
     #[must_use]

@@ -136,7 +136,25 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::RestoreRequest>,
     ) -> Result<Response<v1::RestoreProgress>, Status> {
+        let ctx = context_of(&request);
+        let call = v1::RestoreWithRequest { request: Some(request.into_inner()), options: None };
+        answer(backup::restore(&ctx, call).boxed().await)
+    }
+
+    async fn restore_with(
+        &self,
+        request: Request<v1::RestoreWithRequest>,
+    ) -> Result<Response<v1::RestoreProgress>, Status> {
         answer(backup::restore(&context_of(&request), request.into_inner()).boxed().await)
+    }
+
+    async fn begin_backup(
+        &self,
+        request: Request<v1::BeginBackupRequest>,
+    ) -> Result<Response<v1::BackupStatus>, Status> {
+        let ctx = context_of(&request);
+        let begun = ctx.unless_stopped(backup::begin(&ctx, &request.get_ref().store));
+        run_cluster_action(&request, begun.boxed()).await
     }
 
     async fn describe_integrity(

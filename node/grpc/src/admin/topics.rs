@@ -63,8 +63,8 @@ pub(super) async fn delete(
     ctx: &RequestContext,
     request: &v1::DeleteTopicRequest,
 ) -> Result<v1::DeleteTopicResponse, ApiError> {
-    topics::delete(ctx, names::topic(&request.topic)).await?;
-    Ok(v1::DeleteTopicResponse {})
+    let deleted = topics::delete(ctx, names::topic(&request.topic)).await?;
+    Ok(v1::DeleteTopicResponse { warning: deleted.warning.unwrap_or_default() })
 }
 
 pub(super) async fn add_partitions(

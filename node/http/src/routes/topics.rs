@@ -130,15 +130,16 @@ pub(super) async fn alter_topic(
     Ok(described(session.client.admin().alter_topic(&path.topic, change.settings).boxed().await?))
 }
 
-/// Delete a topic and all its events.
+/// Delete a topic and all its events. The header `Quipu-Warning` says if the cluster's backup may
+/// lack the last of them.
 #[utoipa::path(delete, path = "/v1/topics/{topic}", tag = "topics",
     params(TopicPath), responses((status = 204)))]
 pub(super) async fn delete_topic(
     session: Caller,
     Path(path): Path<TopicPath>,
-) -> Reply<StatusCode> {
-    session.client.admin().delete_topic(&path.topic).boxed().await?;
-    Ok(StatusCode::NO_CONTENT)
+) -> Reply<(StatusCode, Option<[(&'static str, String); 1]>, ())> {
+    let warning = session.client.admin().delete_topic_with_warning(&path.topic).boxed().await?;
+    Ok((StatusCode::NO_CONTENT, warning.map(|warning| [("quipu-warning", warning)]), ()))
 }
 
 /// List a topic's partitions, with their replicas, offsets and sizes.

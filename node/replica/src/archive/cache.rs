@@ -14,7 +14,6 @@ use node_core::blocks::{Block, RemoteSegment, SegmentIndex, SegmentName};
 use node_objects::{StoreError, StoreResult};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
 
 use super::Archive;
 use node_runtime::limits;
@@ -178,8 +177,10 @@ impl Archive {
             let fetched = async {
                 let _permit = archive.cache.permits.acquire().await;
                 let name = segment.name.to_string();
-                let bytes = match archive.store().await?.get_range(&name, range.clone()).await {
+                let store = archive.store_of(segment.name.cluster).await?;
+                let bytes = match store.get_range(&name, range.clone()).await {
                     Err(StoreError::NotFound(_)) => Err(archive.damaged(&segment, "missing")),
+                    Err(StoreError::CutShort(_)) => Err(archive.damaged(&segment, "damaged")),
                     read => read,
                 }?;
                 if range != segment.index_range() {
@@ -199,15 +200,16 @@ impl Archive {
         fetch
     }
 
-    /// Notes it for the health check. Readers go on trying: somebody may put the object back.
+    /// Notes it for its partition. Readers go on trying: somebody may put the object back.
     fn damaged(&self, segment: &RemoteSegment, how: &str) -> StoreError {
         let text = format!("the object {} is {how} (see `quipu backup verify`)", segment.name);
-        let error = StoreError::Failed(text);
-        if self.damage().is_none() {
-            tracing::warn!(%error, "remote records can't be read");
+        let damaged = &mut *self.damaged.lock();
+        // No reader takes what was only fetched ahead.
+        if damaged.len() >= limits::REMOTE_READS_MAX {
+            damaged.pop_first();
         }
-        *self.damage.lock() = Some((Instant::now(), error.clone()));
-        error
+        damaged.insert(segment.name);
+        StoreError::Failed(text)
     }
 }
 

@@ -21,6 +21,7 @@ use node_core::features::FeatureLevel;
 use node_core::groups::{CommitOffsets, DeleteOffsets, GroupCommand, GroupOutcome, GroupTable};
 use node_core::ids::{GroupId, GroupName, TopicName};
 use node_core::metadata::MetadataState;
+use node_core::time::EntryTime;
 use node_core::zoo::{self, Bug};
 use tokio::time::Instant;
 
@@ -82,7 +83,7 @@ impl ClusterNode {
         self.execute_on(&group, GroupCommand::DeleteOffsets(delete), deadline).await
     }
 
-    async fn execute_on(
+    pub(super) async fn execute_on(
         &self,
         group: &GroupName,
         command: GroupCommand,
@@ -101,7 +102,9 @@ impl ClusterNode {
                 |_proposed| Ok(GroupOutcome::Committed),
             );
         }
-        match replica.raft().execute(command.encode(), deadline).await? {
+        let has_time = command.time() != EntryTime::default();
+        let command = if has_time { command.encode() } else { self.with_time(command.encode()) };
+        match replica.raft().execute(command, deadline).await? {
             (Applied::Group(outcome), _) => {
                 self.warn_if_full(coordinator, group, &outcome);
                 Ok(outcome)
@@ -163,7 +166,7 @@ impl ClusterNode {
         let Some(table) = replica.groups() else { return };
         let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         for topic in self.recreated_in(replica) {
-            let command = GroupCommand::ForgetTopic { topic }.encode();
+            let command = self.with_time(GroupCommand::ForgetTopic { topic }.encode());
             if let Err(failure) = replica.raft().execute(command, deadline).await {
                 tracing::debug!(%failure, "offsets of an earlier topic stay for now");
             }
@@ -175,9 +178,9 @@ impl ClusterNode {
         }
         // Fetch AFTER reading the table: stale metadata must not make a new topic look deleted.
         let Ok(fresh) = self.fresh_metadata(deadline).await else { return };
-        gone.retain(|topic| !fresh.topics().contains_key(topic));
+        gone.retain(|topic| fresh.any_topic(topic).is_none());
         for topic in gone {
-            let command = GroupCommand::ForgetTopic { topic }.encode();
+            let command = self.with_time(GroupCommand::ForgetTopic { topic }.encode());
             if let Err(failure) = replica.raft().execute(command, deadline).await {
                 tracing::debug!(%failure, "offsets of a deleted topic stay for now");
             }
@@ -203,5 +206,5 @@ impl ClusterNode {
 fn topics_not_in(metadata: &MetadataState, table: &GroupTable) -> BTreeSet<TopicName> {
     let groups = table.group_names().filter_map(|group| table.offsets(group));
     let topics = groups.flat_map(|offsets| offsets.keys().map(|(topic, _)| topic));
-    topics.filter(|topic| !metadata.topics().contains_key(*topic)).cloned().collect()
+    topics.filter(|topic| metadata.any_topic(topic).is_none()).cloned().collect()
 }

@@ -6,8 +6,10 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use node_core::cause::Cause;
 use node_core::codec::DecodeError;
+use node_core::features::FeatureLevel;
 use node_core::ids::{GroupId, NodeAddress, NodeUuid, NodeVersion};
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState, NodeSpec};
+use node_core::stamp;
 use node_core::zoo::{self, Bug};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
@@ -108,10 +110,18 @@ impl ClusterNode {
             return Ok(refused);
         }
         replica.activity().touch();
-        match replica.raft().execute(command, deadline).await? {
+        match replica.raft().execute(self.with_time(command), deadline).await? {
             (Applied::Metadata(outcome), _) => Ok(outcome),
             (other, _) => Err(RaftGroupError::unexpected_reply("metadata", other)),
         }
+    }
+
+    /// Adds this node's clock to an encoded command of a table, if the feature level allows it.
+    pub(super) fn with_time(&self, command: Bytes) -> Bytes {
+        if self.metadata().level() < FeatureLevel::BACKUP_RECORD || zoo::is(Bug::TimeInMemory) {
+            return command;
+        }
+        stamp::stamped(&stamp::split(command).1, self.clock().now_ms())
     }
 
     /// The rejection of a command that the finalized feature level does not allow. Such a command

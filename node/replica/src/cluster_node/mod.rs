@@ -165,6 +165,7 @@ impl ClusterNode {
             archive: Some(archive.clone()),
             supported: node_ctx.config.release.levels,
             snapshot_after: node_ctx.config.table_logs.snapshot_after,
+            entries_kept: node_ctx.config.table_logs.kept,
             ..TableRules::default()
         };
         let unsupported_level = tables.unsupported_level.subscribe();
@@ -239,7 +240,8 @@ impl ClusterNode {
             repair: repairer::repairer(cluster_id, node_ctx.peers.clone(), upkeep.findings.clone()),
             metrics: node_ctx.metrics.clone(),
             timing: RaftTiming::from(&*node_ctx.config),
-            entries_kept: node_ctx.config.table_logs.kept,
+            // The tables purge their logs themselves, once the backup has the entries.
+            entries_kept: u64::MAX,
             shared: shared.clone(),
         };
         let liveness = linearizer.liveness;

@@ -124,7 +124,7 @@ impl ClusterNode {
     }
 
     async fn keep_opening(
-        &self,
+        self: &Arc<Self>,
         to_open: OpenTask,
         mut failed: Option<FailedAttempts>,
         opened: oneshot::Sender<()>,
@@ -173,7 +173,7 @@ impl ClusterNode {
 
     /// The first attempt contacts no peer, so that intact replicas never wait behind damaged ones.
     async fn try_to_open(
-        &self,
+        self: &Arc<Self>,
         local_replica: &mut LocalReplica,
         attempt: u32,
     ) -> Result<(), OpenError> {

@@ -423,7 +423,7 @@ fn local_replica_of(
         GroupKind::Metadata => ReplicaKind::Metadata,
         GroupKind::Coordinator => ReplicaKind::Coordinator,
         GroupKind::Partition { topic, index } => {
-            let (name, record) = metadata.topics().iter().find(|(_, record)| record.id == topic)?;
+            let (name, record) = metadata.all_topics().find(|(_, record)| record.id == topic)?;
             let config = record.config.clone();
             ReplicaKind::Partition { topic: name.clone(), topic_id: topic, number: index, config }
         }

@@ -129,6 +129,11 @@ impl Registry {
         })
     }
 
+    /// Whether the local replica of a group is closed, and an attempt to open it has failed.
+    pub(super) fn has_failed(&self, group: GroupId) -> bool {
+        self.lock().closed.get(&group).is_some_and(|closed| closed.why.is_some())
+    }
+
     /// Reads an entry for a peer that is repairing its copy, even from a closed replica. `None` if
     /// this node has no replica of the group.
     pub fn serve_entry(

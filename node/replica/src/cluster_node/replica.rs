@@ -8,7 +8,9 @@ use node_core::features::FeatureLevel;
 use node_core::groups::GroupTable;
 use node_core::ids::{Generation, GroupId};
 use node_core::metadata::MetadataState;
+use node_runtime::limits;
 use tokio::sync::watch;
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::local_replica::{LocalReplica, ReplicaKind};
@@ -268,7 +270,7 @@ impl Opener {
         let (machine, shared) = run_blocking(WorkClass::Consensus, open).await?;
         let raft = open_group(&self.groups, group, local_replica.replica, log, Box::new(machine));
         let raft = Arc::new(raft.await?);
-        let closed = spawn_snapshotter(&raft, shared.clone());
+        let closed = spawn_snapshotter(&raft, shared.clone(), self.tables.clone());
         let activity = self.liveness.watch_group(raft.clone());
         Ok(Replica {
             local_replica,
@@ -303,7 +305,7 @@ impl Opener {
         let (machine, shared) = run_blocking(WorkClass::Consensus, open).await?;
         let raft = open_group(&self.groups, group, local_replica.replica, log, Box::new(machine));
         let raft = Arc::new(raft.await?);
-        let closed = spawn_snapshotter(&raft, shared);
+        let closed = spawn_snapshotter(&raft, shared, self.tables.clone());
         let activity = self.liveness.watch_group(raft.clone());
         Ok(Replica {
             local_replica,
@@ -328,17 +330,30 @@ fn spawn_until(closed: &CancellationToken, task: impl Future<Output = ()> + Send
     });
 }
 
-/// Spawns a task that snapshots a table whenever its log has grown long. The token stops it.
+/// Spawns a task that snapshots a table whenever its log has grown long, and then purges the log as
+/// far as the backup has it. The token stops it.
 fn spawn_snapshotter<T: Send + 'static>(
     raft: &Arc<RaftGroup>,
     shared: Arc<Shared<T>>,
+    rules: TableRules,
 ) -> CancellationToken {
     let closed = CancellationToken::new();
-    let raft = raft.clone();
+    let (raft, mut wanted_start, mut pause) = (raft.clone(), 0, limits::BACKUP_PAUSE_MIN);
     spawn_until(&closed, async move {
         loop {
-            shared.wants_snapshot.notified().await;
-            raft.snapshot().await;
+            let is_behind = raft.log().settled().start < wanted_start;
+            tokio::select! {
+                biased;
+                () = shared.wants_snapshot.notified() => {
+                    wanted_start = raft.applied_end().borrow().saturating_sub(rules.entries_kept);
+                    pause = limits::BACKUP_PAUSE_MIN / 8;
+                    raft.snapshot().await;
+                }
+                () = sleep(pause), if is_behind => pause = limits::CLEANER_INTERVAL.min(pause * 2),
+            }
+            let backed_up = rules.archive.as_ref().map(|it| it.purgeable_end(raft.group()));
+            let overdue = wanted_start.saturating_sub(limits::BACKUP_TABLE_ENTRIES_MAX);
+            raft.purge_below(wanted_start.min(backed_up.unwrap_or(u64::MAX).max(overdue))).await;
         }
     });
     closed

@@ -12,7 +12,7 @@ impl ClusterNode {
     /// change of the event rules makes the replica build its index again.
     pub fn refresh_config(&self, partition: &Partition) {
         let metadata = self.metadata();
-        if let Some(topic) = metadata.topics().get(&partition.topic) {
+        if let Some(topic) = metadata.any_topic(&partition.topic) {
             partition.set_event_rules(self.event_rules(&metadata, &topic.config));
             partition.set_config(topic.config.clone());
         }

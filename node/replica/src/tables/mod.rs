@@ -182,7 +182,9 @@ pub struct TableRules {
     pub(crate) snapshot_after: u64,
     /// Receives a finalized level that this build does not support.
     pub(crate) unsupported_level: watch::Sender<Option<FeatureLevel>>,
-    /// Gets each applied entry for the backup.
+    /// The entries that stay in the log before a snapshot, for followers that lag.
+    pub(crate) entries_kept: u64,
+    /// Learns of each applied entry, and says which ones the backup has.
     pub(crate) archive: Option<Arc<Archive>>,
 }
 
@@ -193,6 +195,7 @@ impl Default for TableRules {
             supported: SUPPORTED,
             snapshot_after,
             unsupported_level: watch::Sender::new(None),
+            entries_kept: limits::TABLE_ENTRIES_KEPT,
             archive: None,
         }
     }
@@ -269,9 +272,9 @@ impl<T: Table> TableMachine<T> {
         Ok((machine, shared))
     }
 
-    fn applied_one(&mut self, at: RaftPosition, command: Bytes) {
+    fn applied_one(&mut self, at: RaftPosition) {
         if let Some(archive) = &self.rules.archive {
-            archive.note_applied(self.group, at, command);
+            archive.note_applied(self.group, at.index);
         }
         self.entries_since_snapshot += 1;
         if self.entries_since_snapshot == self.rules.snapshot_after {
@@ -287,18 +290,18 @@ impl<T: Table> StateMachine for TableMachine<T> {
 
     fn apply_blank(&mut self, at: RaftPosition) {
         self.shared.read().apply_blank(at);
-        self.applied_one(at, Bytes::new());
+        self.applied_one(at);
     }
 
     fn apply_membership(&mut self, at: RaftPosition, membership: Bytes) {
         self.shared.read().apply_membership(at, membership);
-        self.applied_one(at, Bytes::new());
+        self.applied_one(at);
     }
 
     fn apply_command(&mut self, at: RaftPosition, command: Bytes) -> io::Result<Applied> {
-        let applied = self.shared.read().apply_encoded(at, command.clone(), self.rules.supported);
+        let applied = self.shared.read().apply_encoded(at, command, self.rules.supported);
         let applied = applied.map_err(|unreadable| self.rules.refuse(unreadable))?;
-        self.applied_one(at, command);
+        self.applied_one(at);
         Ok(applied)
     }
 

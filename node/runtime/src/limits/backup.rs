@@ -22,8 +22,13 @@ pub const REMOTE_READS_MAX: usize = 32;
 pub const REMOTE_READ_WAIT: Duration = Duration::from_secs(2);
 /// After a failed request, passes leave the store alone for this long.
 pub const STORE_FAILURE_PAUSE: Duration = Duration::from_secs(2);
-/// How long health reports a remote segment that a read has found missing or damaged.
-pub const STORE_DAMAGE_REPORTED: Duration = Duration::from_secs(10 * 60);
+/// The lost segments that a partition remembers, and how often it looks for each again.
+pub const LOST_SEGMENTS_MAX: usize = 64;
+pub const LOST_SEGMENT_PAUSE: Duration = Duration::from_secs(10);
+/// The least time for each request of a scrub of the store.
+pub const STORE_SCRUB_REQUEST: Duration = Duration::from_millis(20);
+/// How long the appends of a node that has started wait to learn whether its cluster is fenced.
+pub const FENCE_CHECK_WITHIN: Duration = Duration::from_secs(1);
 /// How long the check of a new `object.store.url` may take.
 pub const STORE_PROBE_WITHIN: Duration = Duration::from_secs(5);
 
@@ -42,8 +47,16 @@ pub const BACKUP_CHUNK_BYTES: usize = 4 << 20;
 pub const BACKUP_AWAITED: Duration = Duration::from_secs(3);
 /// How long a pass waits for the backup of the entries that it will purge.
 pub const BACKUP_AWAITED_BY_PASS: Duration = Duration::from_secs(10);
-/// The entries of a table that wait for the backup, whose log is purged without regard to it.
-pub const BACKUP_JOURNAL_BYTES_MAX: usize = 64 << 20;
+/// A table keeps this many entries for the backup; older ones are purged without regard to it.
+pub const BACKUP_TABLE_ENTRIES_MAX: u64 = 2_000_000;
+/// The times of entries that a node remembers below level 10.
+pub const BACKUP_TIMES_MAX: usize = 500_000;
+/// Rounds that fail for this long count as a failure of their job; an election takes less.
+pub const BACKUP_FAILING_AFTER: Duration = Duration::from_secs(3);
+/// A job that has failed runs again after its interval, or after this time if that is shorter.
+pub const BACKUP_JOB_RETRY_MS: u64 = 60_000;
+/// The gaps that the metadata keeps for a status without the store.
+pub const BACKUP_GAPS_RECORDED_MAX: usize = 100;
 /// A group gets a new base once its entries have this size, and that of its base.
 pub const BACKUP_BASE_AFTER_BYTES: u64 = 4 << 20;
 /// A group also gets one when its entries are this old, so that their objects can be deleted.
@@ -61,5 +74,9 @@ pub const BACKUP_COLLECT_MS_MAX: u64 = 6 * 60 * 60 * 1_000;
 pub const RESTORED_REPLICAS_AT_ONCE: usize = 16;
 /// How long a call waits for a restore to end, before it answers with the progress.
 pub const RESTORE_POLL: Duration = Duration::from_millis(500);
-/// A restore stops if nobody has asked for its progress for this long. It can be resumed.
+/// A restore that has not begun stops if nobody has asked for its progress for this long.
 pub const RESTORE_ABANDONED_AFTER: Duration = Duration::from_secs(30);
+/// How often a restore checks its objects again while a replica can't read one.
+pub const RESTORE_RECHECK: Duration = Duration::from_secs(5);
+/// The idempotency keys that a restore sends to the coordinators at a time.
+pub const RESTORED_KEYS_AT_ONCE: usize = 256;

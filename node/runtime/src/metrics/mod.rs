@@ -172,6 +172,10 @@ pub struct ObjectStoreMetrics {
     pub segment_bytes: CounterMetric,
     /// Seconds since the newest moment that can be restored; 0 without a backup.
     pub backup_age: GaugeMetric,
+    /// The jobs of the backup whose last run has failed.
+    pub backup_failures: GaugeMetric,
+    /// The topics and tables whose newest moment needs an object that the store has lost.
+    pub backup_damaged: GaugeMetric,
 }
 
 impl Default for Metrics {
@@ -345,6 +349,10 @@ impl ObjectStoreMetrics {
             sent_bytes: registrar.bytes("object_store_sent", "Bytes uploaded"),
             received_bytes: registrar.bytes("object_store_received", "Bytes downloaded"),
             segment_bytes: registrar.bytes("remote_segment", "Bytes uploaded as remote segments"),
+            backup_failures: registrar
+                .gauge("backup_failures", "Jobs of the backup whose last run has failed"),
+            backup_damaged: registrar
+                .gauge("backup_damaged", "Topics whose newest moment needs a lost object"),
             backup_age: registrar.gauge_with_unit(
                 "backup_age",
                 "Time since the newest moment that can be restored",

@@ -8,9 +8,13 @@ pub(crate) mod repairs;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
+use futures::future::try_join_all;
 use node_core::features::FeatureLevel;
 use node_core::ids::TopicName;
-use node_core::metadata::{Erase, MetadataCommand, MetadataOutcome, MetadataState, SigningKey};
+use node_core::metadata::{
+    Erase, EraseRelatives, MetadataCommand, MetadataOutcome, MetadataState, SigningKey,
+    salt_of_name,
+};
 use node_core::partition::KeyDigest;
 use quipu_proof::Head;
 use quipu_proto::v1::{self, ErrorCode};
@@ -32,29 +36,27 @@ pub async fn erase(ctx: &RequestContext, request: &v1::EraseRequest) -> ApiResul
     let requested_ms = node.clock().now_ms();
     let erased = async {
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let metadata = metadata_with(&node, &topic, deadline).await?;
-        let record = &metadata.topics()[&topic];
-        let erase = Erase {
-            topic: topic.clone(),
-            topic_id: record.id,
-            partitions: u32::try_from(record.partitions.len()).unwrap_or(u32::MAX),
-            key: KeyDigest::of(record.id, &request.key),
-            requested_ms,
-            within_ms: if request.now { 0 } else { metadata.settings().erase_within_ms() },
-        };
-        match propose(&node, MetadataCommand::Erase(erase.clone()), Repeat::Harmless, deadline)
-            .await?
-        {
-            MetadataOutcome::ErasureBegun { id } => {
-                // A restore hides the key once the backup has the erasure.
-                futures::join!(
-                    wait_until_hidden(&node, id, &erase, deadline),
-                    node.try_to_back_up()
-                )
-                .0
+        let (id, requests) = loop {
+            let metadata = metadata_with(&node, &topic, deadline).await?;
+            let (command, requests) = erase_command(&metadata, &topic, request, requested_ms);
+            for relative in &requests[1..] {
+                ctx.allow(Operation::Delete, access::topic(&relative.topic))?;
             }
-            refused => Err(ApiError::of_outcome(refused, topic.as_str())),
-        }
+            match propose(&node, command, Repeat::Harmless, deadline).await? {
+                MetadataOutcome::ErasureBegun { id } => break (id, requests),
+                MetadataOutcome::SettingsStale if Instant::now() < deadline => {}
+                MetadataOutcome::SettingsStale => return Err(ApiError::too_late("the erasure")),
+                refused => return Err(ApiError::of_outcome(refused, topic.as_str())),
+            }
+        };
+        let hidden =
+            (id..).zip(&requests).map(|(id, it)| wait_until_hidden(&node, id, it, deadline));
+        // A restore hides the key once the backup has the erasure.
+        let (hidden, ()) = futures::join!(try_join_all(hidden), node.try_to_back_up());
+        let mut erasure = hidden?.swap_remove(0);
+        erasure.relatives.extend(requests[1..].iter().map(|it| it.topic.to_string()));
+        node.describe_in_store(&mut erasure);
+        Ok(erasure)
     };
     let what = format!("erase a key, requested_ms={requested_ms}");
     ctx.run_audited(
@@ -72,7 +74,9 @@ pub async fn describe(ctx: &RequestContext) -> ApiResult<v1::DescribeIntegrityRe
     // Without a majority, what this node knows is better than nothing.
     drop(node.fresh_metadata(Instant::now() + limits::ACCESS_CALL_WITHIN).await);
     check_level(&node.metadata())?;
-    Ok(node.survey_integrity(None).await.describe(&node.metadata()))
+    let mut response = node.survey_integrity(None).await.describe(&node.metadata());
+    response.erasures.iter_mut().for_each(|erasure| node.describe_in_store(erasure));
+    Ok(response)
 }
 
 /// The caller has checked the permission.
@@ -121,6 +125,33 @@ pub async fn prove(
     Ok(v1::ProveResponse { json: serde_json::to_string(&proof).expect("a proof has no maps") })
 }
 
+/// Also returns its request for each topic that it reaches; that of `topic` is the first.
+fn erase_command(
+    metadata: &MetadataState,
+    topic: &TopicName,
+    request: &v1::EraseRequest,
+    requested_ms: u64,
+) -> (MetadataCommand, Vec<Erase>) {
+    let relatives = metadata.relatives(topic);
+    let requests = Vec::from_iter(relatives.iter().map(|(name, record)| Erase {
+        topic: (*name).clone(),
+        topic_id: record.id,
+        partitions: u32::try_from(record.partitions.len()).unwrap_or(u32::MAX),
+        key: KeyDigest::of(record.salt(), &request.key),
+        requested_ms,
+        within_ms: if request.now { 0 } else { metadata.settings().erase_within_ms() },
+    }));
+    if metadata.level() < FeatureLevel::BACKUP_RECORD {
+        return (MetadataCommand::Erase(requests[0].clone()), requests);
+    }
+    let salts = relatives[0].1.names(topic).into_iter().map(salt_of_name);
+    let names = salts.map(|salt| (salt, KeyDigest::of(salt, &request.key))).collect();
+    (
+        MetadataCommand::EraseRelatives(EraseRelatives { requests: requests.clone(), names }),
+        requests,
+    )
+}
+
 /// Waits for a commit in each partition, and until the deadline also for the replicas that lag.
 async fn wait_until_hidden(
     node: &ClusterNode,
@@ -134,7 +165,8 @@ async fn wait_until_hidden(
         let is_late = Instant::now() + limits::CLEANER_INTERVAL >= deadline;
         match metadata.erasures().get(&id) {
             Some(erasure)
-                if erasure.done_ms.is_some() || (visible == 0 && (all_hide || is_late)) =>
+                // A restore finishes only when its partitions hide the key.
+                if erasure.done_ms.is_some() || metadata.hidden_topics().contains_key(&erase.topic) || (visible == 0 && (all_hide || is_late)) =>
             {
                 return Ok(survey.describe_erasure(&metadata, id, erasure));
             }

@@ -95,7 +95,11 @@ pub fn parse_edits<'a>(pairs: impl IntoIterator<Item = (&'a String, &'a String)>
 /// Applies the edits atomically.
 pub async fn alter(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
     let cluster_node = ctx.cluster_node()?;
-    let altered = alter_in(&cluster_node, owner, edits).boxed();
+    let altered = async {
+        allow_destinations(ctx, edits)?;
+        alter_in(&cluster_node, owner, edits).await
+    };
+    let altered = altered.boxed();
     ctx.run_audited(Operation::AlterConfigs, owner.resource(), audit_text(owner, edits), altered)
         .await
 }
@@ -104,6 +108,7 @@ pub async fn alter(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Resul
 pub async fn check(ctx: &RequestContext, owner: &Owner, edits: &[Edit]) -> Result<(), ApiError> {
     let cluster_node = ctx.cluster_node()?;
     ctx.allow(Operation::AlterConfigs, owner.resource())?;
+    allow_destinations(ctx, edits)?;
     let metadata = formed_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
     plan(&metadata, owner, edits).map(drop)
 }
@@ -154,6 +159,15 @@ pub(super) fn is_dropped(edit: &Edit) -> bool {
         && !is_majority
 }
 
+/// Whoever decides where records, logins or the nodes' credentials go gets all of them.
+fn allow_destinations(ctx: &RequestContext, edits: &[Edit]) -> ApiResult<()> {
+    if edits.iter().any(|edit| node_core::settings::is_destination(&edit.name)) {
+        ctx.allow(Operation::Alter, Resource::CLUSTER)?;
+        ctx.allow(Operation::ClusterAction, Resource::CLUSTER)?;
+    }
+    Ok(())
+}
+
 /// Applies the edits, and returns the metadata that includes them.
 async fn altered(
     ctx: &RequestContext,
@@ -181,11 +195,16 @@ async fn alter_in(
         let metadata = formed_metadata(cluster_node, deadline).await?;
         let Some(command) = plan(&metadata, owner, edits)? else { return Ok(()) };
         if let MetadataCommand::Configure(Configure { expected, overrides, .. }) = &command
-            && let Some(url) =
-                overrides.object_store().filter(|url| Some(*url) != expected.object_store())
+            && overrides.object_store() != expected.object_store()
         {
             let began = Instant::now();
-            let accepted = cluster_node.accept_store(url).await;
+            let accepted = match overrides.object_store() {
+                Some(url) => cluster_node.accept_store(url).await,
+                None => {
+                    let released = cluster_node.release_store().await;
+                    released.map_err(|why| format!("object.store.url can't be unset: {why}"))
+                }
+            };
             accepted.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))?;
             deadline += began.elapsed();
         }

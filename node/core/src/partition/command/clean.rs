@@ -125,6 +125,14 @@ impl Clean {
         writer.finish()
     }
 
+    /// Whether a payload may add or remove remote segments, without decoding it.
+    #[must_use]
+    pub fn changes_segments(payload: &[u8]) -> bool {
+        // The step follows the version, the kind, the time and the generation.
+        payload.starts_with(&[VERSION, KIND_CLEAN])
+            && matches!(payload.get(18), Some(&(STEP_STORE | STEP_DROP | STEP_LOCALIZE)))
+    }
+
     pub(super) fn read(reader: &mut Reader) -> Result<Clean, DecodeError> {
         let (time, generation) = (EntryTime(reader.u64()?), reader.u64()?);
         let step = match reader.u8()? {

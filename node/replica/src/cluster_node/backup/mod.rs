@@ -2,41 +2,43 @@
 //!
 //! The metadata's leader runs the rounds and the restores; every node does its part on request.
 //!
-//! - here: the requests between nodes, and the check of a new store.
-//! - `rounds`: on the metadata's leader; `status`: what a round reports.
+//! - here: the requests between nodes; `store`: binds the cluster to a store.
+//! - `rounds`, and `jobs` beside them: on the metadata's leader; `status`: what they report.
 //! - `uploads`: a node's entries in a round; `bases`: its snapshots, in the background.
-//! - `restore`: creates the topics and offsets of a plan; `seed`: fills their first replicas.
+//! - `restore`: makes topics of a backup; `fence`: stops the cluster that had them.
 
 mod bases;
+mod fence;
+mod jobs;
 mod restore;
 mod rounds;
-mod seed;
 mod status;
+mod store;
 mod uploads;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
-use node_backup::Backup;
-use node_core::ids::{GroupId, NodeUuid};
-use node_objects::{PutMode, StoreError};
+use node_core::ids::{GroupId, NodeUuid, TopicName};
+use node_core::metadata::{Job, MetadataCommand, MetadataOutcome, MetadataState};
+use node_objects::StoreError;
 use quipu_proto::peer::v1::backup_request::Step;
 use quipu_proto::peer::v1::{self as pb, BackupResponse};
+use quipu_proto::v1::{BackupStatus, RestoreWithRequest};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::ClusterNode;
-use crate::archive::MARKER;
-use node_runtime::env::random_u64;
 use node_runtime::limits;
 
 #[derive(Default)]
 pub(super) struct BackupState {
     rounds: rounds::Rounds,
+    jobs: jobs::Jobs,
     bases: bases::Bases,
+    fence: fence::Fence,
     restores: restore::Restores,
-    seeds: seed::Seeds,
+    seeds: restore::Seeds,
 }
 
 /// Why a step of a backup or a restore has failed.
@@ -53,18 +55,26 @@ type StepResult<T> = Result<T, StepError>;
 
 impl ClusterNode {
     pub(super) async fn run_backup(self: Arc<Self>) {
+        self.spawn(self.clone().check_fence_at_start());
+        self.spawn(self.clone().resume_restores());
         drop(self.watch_metadata().wait_for(|it| it.settings().object_store().is_some()).await);
         self.spawn(self.clone().run_rounds());
         self.spawn(self.clone().run_collections());
+        self.spawn(self.clone().run_store_scrubs(Job::Check));
+        self.spawn(self.clone().run_store_scrubs(Job::Scrub));
         // This node purges nothing before it has heard of a round.
         self.archive.round_wanted.notify_one();
+        let mut since = (self.archive.folder(), self.clock().now_ms());
         loop {
             let wanted = timeout(limits::CLEANER_INTERVAL, self.archive.round_wanted.notified());
             if wanted.await.is_ok() {
                 drop(self.ask_leader(Step::Now(true)).await);
                 sleep(limits::BACKUP_PAUSE_MIN).await;
             }
-            self.set_backup_age();
+            if !self.archive.is_on() || self.archive.folder() != since.0 {
+                since = (self.archive.folder(), self.clock().now_ms());
+            }
+            self.set_backup_metrics(since.1);
         }
     }
 
@@ -72,18 +82,7 @@ impl ClusterNode {
     /// deadline. Returns the moment that a round without problems must reach for that: a group that
     /// has missed a moment's round is cut by its leader's clock, which may be ahead.
     pub async fn back_up(self: &Arc<Self>, deadline: Instant) -> StepResult<u64> {
-        // The leader may be new, and not know of a round whose clock was ahead of its own.
-        let known_ms = self.backup_status().through_ms.unwrap_or(0);
-        let asked = timeout_at(deadline, self.ask_leader(Step::Now(true))).await;
-        let answer = asked.map_err(|_| failed("the metadata's leader does not answer"))??;
-        let moment_ms = answer.moment_ms.max(known_ms + 1);
-        let mut progress = self.archive.progress.subscribe();
-        let reached = progress.wait_for(|progress| {
-            let status = progress.status.as_ref();
-            status.is_some_and(|it| it.through_ms >= Some(moment_ms) && it.problems.is_empty())
-        });
-        drop(timeout_at(deadline, reached).await);
-        Ok(moment_ms)
+        self.back_up_until(deadline, has_reached).await
     }
 
     /// Gives the backup a short time to catch up, if there is one.
@@ -93,12 +92,33 @@ impl ClusterNode {
         }
     }
 
-    /// Checks that `url` can be the cluster's store: it creates objects only once, all live nodes
-    /// see the same objects, and it has those of the store before it.
-    pub async fn accept_store(self: &Arc<Self>, url: &str) -> Result<(), String> {
-        let checked = timeout(limits::STORE_PROBE_WITHIN, self.probe_store(url)).await;
-        let late = |_| Err(failed("it does not answer; check its address and the credentials"));
-        checked.unwrap_or_else(late).map_err(|error| format!("{url} can't be used: {error}"))
+    /// Gives the backup a short time to take a topic's records. Says so if it may lack some.
+    pub async fn back_up_topic(self: &Arc<Self>, topic: &TopicName) -> Option<String> {
+        if !self.archive.is_on() {
+            return None;
+        }
+        let through_ms = |status: &BackupStatus| {
+            let own = status.topics.iter().find(|it| it.topic == topic.as_str());
+            own.map(|own| own.through_ms).filter(|_| status.through_ms.is_some())
+        };
+        let has_topic = |status: &BackupStatus, ms| {
+            has_reached(status, ms)
+                || (through_ms(status) >= Some(ms)
+                    && !status.damaged.iter().any(|it| it == topic.as_str()))
+        };
+        if self.archive.check_up().is_ok() {
+            let moment_ms =
+                self.back_up_until(Instant::now() + limits::BACKUP_AWAITED, has_topic).await;
+            if moment_ms.is_ok_and(|ms| has_topic(&self.backup_status(), ms)) {
+                return None;
+            }
+        }
+        let status = self.backup_status();
+        let lacked = match through_ms(&status).or(status.through_ms) {
+            Some(ms) => format!("the records of {topic} after {}", node_backup::Moment(ms)),
+            None => format!("all records of {topic}"),
+        };
+        Some(format!("the backup may lack {lacked}; see `quipu backup status`"))
     }
 
     /// Does one step for another node, or for this one.
@@ -107,22 +127,30 @@ impl ClusterNode {
             let mut response = BackupResponse::default();
             let result = match step {
                 Step::Mark(mark) => {
-                    response.marks = self.mark(&mark.groups).await;
+                    (response.marks, response.suspects) = self.mark(&mark.groups).await;
                     Ok(())
                 }
                 Step::Upload(upload) => self.upload(upload).await.map(|it| response.groups = it),
                 Step::Progress(progress) => {
+                    let successor = progress.status.as_ref().map_or("", |it| &it.successor);
+                    self.note_successor(self.archive.folder_named(&progress.folder), successor);
                     self.archive.note_progress(progress);
                     Ok(())
                 }
                 Step::Now(_) => self.want_round().map(|ms| response.moment_ms = ms),
-                Step::Probe(pb::ProbeStore { url, object }) => {
-                    let read = async { self.archive.connect(&url).await?.get(&object).await };
-                    read.await.map(drop).map_err(StepError::from)
-                }
+                Step::Probe(probe) => self.probe_rights(probe).await,
                 Step::Commit(command) => self.commit_restored(command).await,
+                Step::Forget(forget) => self.forget_offsets(forget).await,
+                Step::Plan(name) => {
+                    response.plan = self.backup.seeds.encoded(&name);
+                    Ok(())
+                }
                 Step::Restore(request) => {
-                    self.follow_restore(request).await.map(|it| response.restore = Some(it))
+                    let call = RestoreWithRequest { request: Some(request), options: None };
+                    self.follow_restore(call).await.map(|it| response.restore = Some(it))
+                }
+                Step::RestoreWith(call) => {
+                    self.follow_restore(call).await.map(|it| response.restore = Some(it))
                 }
             };
             response.is_refused = matches!(result, Err(StepError::Refused(_)));
@@ -131,28 +159,39 @@ impl ClusterNode {
         })
     }
 
-    async fn probe_store(self: &Arc<Self>, url: &str) -> StepResult<()> {
-        let store = self.archive.connect(url).await?;
-        let backup = Backup { store: store.clone(), cluster: self.cluster_id };
-        if self.archive.is_on() && backup.latest().await?.is_none() {
-            return Err(failed("it lacks this cluster's backup; copy all objects there first"));
+    async fn back_up_until(
+        self: &Arc<Self>,
+        deadline: Instant,
+        is_reached: impl Fn(&BackupStatus, u64) -> bool,
+    ) -> StepResult<u64> {
+        // The leader may be new, and not know of a round whose clock was ahead of its own.
+        let known_ms = self.known_through_ms().unwrap_or(0);
+        let asked = timeout_at(deadline, self.ask_leader(Step::Now(true))).await;
+        let answer = asked.map_err(|_| failed("the metadata's leader does not answer"))??;
+        let moment_ms = answer.moment_ms.max(known_ms + 1);
+        let mut progress = self.archive.progress.subscribe();
+        while !self.archive.progress().status.as_ref().is_some_and(|it| is_reached(it, moment_ms))
+            && timeout_at(deadline, progress.changed()).await.is_ok()
+        {}
+        Ok(moment_ms)
+    }
+
+    async fn propose_expecting(&self, command: MetadataCommand) -> StepResult<()> {
+        use MetadataOutcome::{
+            AccessChanged, Configured, ErasureBegun, SettingsStale, TopicCreated, TopicExists,
+            TopicNotGone,
+        };
+        match self.propose(command, Instant::now() + limits::CALL_WITHIN).await? {
+            AccessChanged | Configured | TopicCreated | ErasureBegun { .. } => Ok(()),
+            SettingsStale => Err(failed("the metadata is changing")),
+            TopicNotGone => Err(failed("a deleted topic of the same name still has replicas")),
+            TopicExists { .. } => Err(refused("a topic of the same name was created meanwhile")),
+            outcome => Err(refused(format!("the cluster has refused a step: {outcome:?}"))),
         }
-        let object = format!("probes/{:016x}", random_u64());
-        let put = |name, mode| store.put(name, vec![Bytes::from_static(b"Quipu\n")], mode);
-        put(&object, PutMode::Overwrite).await?;
-        let again = put(&object, PutMode::Create).await;
-        let probe = pb::ProbeStore { url: url.to_owned(), object: object.clone() };
-        let reads = self.ask_all(Step::Probe(probe), limits::STORE_PROBE_WITHIN).await;
-        store.delete(std::slice::from_ref(&object)).await?;
-        match again {
-            Err(StoreError::Exists(_)) => {}
-            Err(error) => return Err(error.into()),
-            Ok(()) => return Err(failed("it ignores conditional writes (If-None-Match)")),
-        }
-        if let Some(error) = reads.into_iter().find_map(|(_, read)| read.err()) {
-            return Err(failed(format!("all nodes must see the same objects, but {error}")));
-        }
-        Ok(put(MARKER, PutMode::Overwrite).await?)
+    }
+
+    async fn linearizable_metadata(&self) -> StepResult<Arc<MetadataState>> {
+        Ok(self.fresh_metadata(Instant::now() + limits::CALL_WITHIN).await?)
     }
 
     /// Ends early if the node is found dead. A failure names the node.
@@ -212,6 +251,14 @@ impl ClusterNode {
             self.live_leader_of(group).ok_or_else(|| failed("a leader is being elected"))?;
         self.ask(leader.0.node, step, limits::CALL_WITHIN).await
     }
+}
+
+fn has_reached(status: &BackupStatus, moment_ms: u64) -> bool {
+    status.through_ms >= Some(moment_ms) && status.problems.is_empty()
+}
+
+fn refused(why: impl ToString) -> StepError {
+    StepError::Refused(why.to_string())
 }
 
 fn failed(why: impl ToString) -> StepError {

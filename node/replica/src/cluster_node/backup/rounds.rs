@@ -1,67 +1,104 @@
-//! The rounds of the backup, and the deletion of what has left its window. Both run on the
-//! metadata's leader, and know nothing but the latest manifest, so any leader can go on.
+//! The rounds of the backup. They run on the metadata's leader, and know nothing but the latest
+//! manifest, so any leader can go on.
 //!
 //! A round first *marks* the end of every group, and only then has each one uploaded to its newest
 //! end. So whatever has caused a marked entry in another group is uploaded too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::future::join_all;
-use node_backup::{Backup, Collector, group_in, is_past_gaps, restorable_ms, through_ms};
-use node_core::ids::GroupId;
-use node_core::metadata::MetadataState;
+use node_backup::{
+    Backup, Deletion, Ended, Verified, begin_round, end_round, group_in, has_news, through_ms,
+};
+use node_core::ids::{ClusterId, GroupId};
+use node_core::metadata::{BackupChange, Job, MetadataCommand, MetadataState};
+use node_core::zoo::{self, Bug};
+use parking_lot::Mutex;
 use quipu_proto::peer::v1::backup_request::Step;
-use quipu_proto::peer::v1::{self as pb, GroupBackup, Manifest};
-use quipu_proto::v1;
+use quipu_proto::peer::v1::{self as pb, GroupBackup, Manifest, Suspect};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
+use super::status::{Report, recorded_status};
 use super::{StepResult, failed};
 use crate::cluster_node::ClusterNode;
 use node_runtime::limits;
 
-/// A node stops adding to its upload after a while, but must finish the last object.
-const UPLOAD_TIMEOUT: Duration = limits::BACKUP_UPLOAD_WITHIN.saturating_mul(4);
+/// Each request to the store has a deadline of its own, and a dead node ends the wait.
+pub(super) const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
 /// The marks of ten thousand groups.
 pub(super) const MARK_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// The latest manifest, while this node leads and knows it. It has sequence 0 if there is none.
-    latest: watch::Sender<Option<Arc<Manifest>>>,
+    /// The latest manifest and its folder, while this node leads and knows it. It has sequence 0 if
+    /// there is none.
+    pub(super) latest: watch::Sender<Option<(ClusterId, Arc<Manifest>)>>,
     started_ms: AtomicU64,
     /// The moment that somebody waits for.
     wanted_ms: AtomicU64,
     /// The start of this node's last published round that had all groups.
     served_ms: AtomicU64,
-    wanted: Notify,
-    /// The manifest that the next one should name as the oldest, and the window's start with it.
-    oldest: parking_lot::Mutex<(u64, u64)>,
+    pub(super) wanted: Notify,
+    /// The store lacks the last manifest.
+    is_lost: AtomicBool,
+    pub(super) notes: Mutex<Notes>,
+}
+
+/// What the other jobs want the next manifest of a folder to say.
+#[derive(Default, Clone)]
+pub(super) struct Notes {
+    pub folder: Option<ClusterId>,
+    /// The manifest to name as the oldest, and the window's start with it.
+    pub oldest: (u64, u64),
+    pub scrubbed: Option<Arc<Verified>>,
+}
+
+/// What a round has met.
+#[derive(Default)]
+struct Outcome {
+    /// Failures of nodes and of the store.
+    failures: Vec<String>,
+    /// Names the groups that it has not uploaded.
+    behind: Option<String>,
+    /// The backup has all groups.
+    is_complete: bool,
 }
 
 impl ClusterNode {
     pub(super) async fn run_rounds(self: Arc<Self>) {
         let (rounds, mut pause) = (&self.backup.rounds, limits::BACKUP_PAUSE_MIN);
-        let mut last = None;
+        let (mut last, mut succeeded) = (None, Instant::now());
         loop {
-            if !self.leads_metadata() {
+            // A recovery's topics are hidden for a moment, and are no deleted ones.
+            if !self.leads_metadata() || !self.archive.is_on() || self.is_recovering() {
                 rounds.latest.send_replace(None);
                 sleep(limits::CLEANER_INTERVAL).await;
+                succeeded = Instant::now();
                 continue;
             }
-            let (began, mut problems) = (Instant::now(), Vec::new());
-            let is_complete = Box::pin(self.round(&mut problems)).await.unwrap_or_else(|error| {
-                problems.push(error.to_string());
-                false
-            });
-            last = rounds.latest.borrow().clone().or(last);
+            let (began, folder, mut outcome) =
+                (Instant::now(), self.archive.folder(), Outcome::default());
+            if let Err(error) = Box::pin(self.round(folder, &mut outcome)).await {
+                outcome.failures.push(error.to_string());
+            }
+            let Outcome { failures, behind, is_complete } = outcome;
+            if failures.is_empty() {
+                succeeded = Instant::now();
+                self.record_job(folder, Job::Round, Ok(0)).await;
+            } else if succeeded.elapsed() >= limits::BACKUP_FAILING_AFTER {
+                self.record_job(folder, Job::Round, Err(failures.join("; "))).await;
+            }
+            last = rounds.latest.borrow().clone().or(last).filter(|(own, _)| *own == folder);
             // A new leader's callers must not take this round for the one that they asked for.
-            if self.leads_metadata() {
-                let progress = self.progress_of(last.as_deref(), problems);
+            if self.leads_metadata() && self.archive.folder() == folder {
+                let progress = self.progress_of(Report {
+                    latest: last.as_ref().map(|(_, latest)| &**latest),
+                    problems: failures.into_iter().chain(behind).collect(),
+                    is_lost: rounds.is_lost.load(Ordering::Relaxed),
+                });
                 self.ask_all(Step::Progress(progress), limits::CALL_WITHIN).await;
             }
             let interval = Duration::from_millis(self.metadata().settings().backup_interval_ms());
@@ -69,6 +106,7 @@ impl ClusterNode {
             let (mut settings, next) = (self.watch_metadata(), Instant::now() + pause);
             let is_changed = |it: &Arc<MetadataState>| {
                 Duration::from_millis(it.settings().backup_interval_ms()) != interval
+                    || it.backup_folder() != folder
             };
             let next = if is_complete { began + interval } else { next };
             sleep(limits::BACKUP_PAUSE_MIN).await;
@@ -81,98 +119,130 @@ impl ClusterNode {
         }
     }
 
-    pub(super) async fn run_collections(self: Arc<Self>) {
-        let (mut collector, mut began) = (Collector::default(), Instant::now());
-        loop {
-            sleep(limits::CLEANER_INTERVAL).await;
-            let window_ms = self.metadata().settings().backup_window_ms();
-            let ms = limits::BACKUP_COLLECT_MS_MAX.min(window_ms / limits::BACKUP_COLLECT_DIVISOR);
-            // A clock that is far ahead would delete the whole window.
-            if began.elapsed() >= Duration::from_millis(ms)
-                && self.leads_metadata()
-                && self.liveness.clock_is_trusted()
-            {
-                began = Instant::now();
-                if let Err(error) = Box::pin(self.collect(&mut collector, window_ms)).await {
-                    tracing::warn!(%error, "old objects of the backup were not deleted");
-                }
-            }
-        }
-    }
-
     /// Returns a moment after all that is committed, which the next round will reach.
     pub(super) fn want_round(&self) -> StepResult<u64> {
         let rounds = &self.backup.rounds;
         if !self.leads_metadata() {
             return Err(failed("it no longer leads"));
         }
-        let known_ms = self.archive.progress.borrow().status.as_ref().and_then(|it| it.through_ms);
-        let last_ms = rounds.started_ms.load(Ordering::Relaxed).max(known_ms.unwrap_or(0));
+        let known_ms = self.known_through_ms().unwrap_or(0);
+        let last_ms = rounds.started_ms.load(Ordering::Relaxed).max(known_ms);
         let moment_ms = self.trusted_now_ms().max(last_ms + 1);
         rounds.wanted_ms.fetch_max(moment_ms, Ordering::Relaxed);
         rounds.wanted.notify_one();
         Ok(moment_ms)
     }
 
-    /// Returns whether the backup now has all groups.
-    async fn round(self: &Arc<Self>, problems: &mut Vec<String>) -> StepResult<bool> {
-        let (rounds, backup) = (&self.backup.rounds, self.archive.backup().await?);
-        let known = rounds.latest.borrow().clone();
-        let latest = match known {
-            Some(latest) => latest,
-            None => Arc::new(backup.latest().await?.unwrap_or_default()),
-        };
-        rounds.latest.send_replace(Some(latest.clone()));
+    async fn round(self: &Arc<Self>, folder: ClusterId, outcome: &mut Outcome) -> StepResult<()> {
+        let rounds = &self.backup.rounds;
+        // BEFORE the store is asked: it must have the last round of any earlier leader.
+        self.linearizable_metadata().await?;
+        let backup = Backup::new(self.archive.store_of(folder).await?, folder);
+        self.check_fence(&backup).await?;
+        let (latest, sequence) = self.latest_in(&backup).await?;
         let wanted_ms = rounds.wanted_ms.load(Ordering::Relaxed);
         let started_ms = self.trusted_now_ms().max(latest.finished_ms + 1).max(wanted_ms);
         rounds.started_ms.store(started_ms, Ordering::Relaxed);
-        let metadata = self.fresh_metadata(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
-        let mut next = Manifest {
-            sequence: latest.sequence + 1,
-            started_ms,
-            oldest: latest.oldest.max(1),
-            group_next: metadata.group_next().0,
-            groups: groups_of(&metadata, &latest),
-            ..Manifest::clone(&latest)
-        };
-        self.upload_all(&mut next, problems).await;
-        // AFTER the uploads: no pass removes an erasure's records before a manifest has it.
-        let metadata = self.fresh_metadata(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
-        complete(&mut next, &latest, &metadata, *rounds.oldest.lock());
-        next.finished_ms = self.trusted_now_ms().max(started_ms + 1);
+        let metadata = self.linearizable_metadata().await?;
+        let mut next = begin_round(&latest, &metadata, started_ms);
+        next.sequence = sequence + 1;
+        next.is_restoring |= self.backup.restores.is_busy();
+        let notes = Some(rounds.notes.lock().clone()).filter(|it| it.folder == Some(folder));
+        let Notes { oldest, scrubbed, .. } = notes.unwrap_or_default();
+        scrubbed.iter().for_each(|scrubbed| scrubbed.note_in(&mut next));
+        let suspects = scrubbed.as_ref().map_or(Vec::new(), |it| it.suspects.clone());
+        self.upload_all(&mut next, (folder, sequence), suspects, &mut outcome.failures).await;
+        let deletions = self.deletions(&latest, &next).await;
+        let metadata = self.linearizable_metadata().await?;
+        if metadata.backup_folder() != folder {
+            return Err(failed("a new backup has begun"));
+        }
+        let ended =
+            Ended { metadata: &metadata, oldest, deletions, finished_ms: self.trusted_now_ms() };
+        end_round(&mut next, &latest, ended);
         let is_complete = through_ms(&next) == Some(started_ms);
         let is_behind = through_ms(&latest) < Some(latest.started_ms)
             || rounds.served_ms.load(Ordering::Relaxed) < wanted_ms;
-        if has_news(&next, &latest)
-            || (is_past_gaps(&next) && !is_past_gaps(&latest))
+        let is_recorded = metadata.backup().sequence_index >= metadata_end(&latest).max(1);
+        if has_news(&next, &latest, is_recorded.into())
             || (is_behind && through_ms(&next) > through_ms(&latest))
             || started_ms >= latest.started_ms + limits::BACKUP_IDLE_MS
         {
-            // After a failure it may be there or not, or another leader's may.
-            rounds.latest.send_replace(None);
-            backup.publish(&next).await?;
-            rounds.latest.send_replace(Some(Arc::new(next.clone())));
+            self.publish(&backup, &next, &latest).await?;
             if is_complete {
                 rounds.served_ms.store(started_ms, Ordering::Relaxed);
             }
         }
-        let behind = next.groups.iter().filter(|group| group.through_ms < started_ms);
-        problems.extend(self.describe_behind(behind));
-        Ok(is_complete)
+        let is_noted =
+            |it: &mut Arc<Verified>| scrubbed.as_ref().is_some_and(|own| Arc::ptr_eq(own, it));
+        rounds.notes.lock().scrubbed.take_if(is_noted);
+        outcome.failures.extend(self.describe_failures(&next));
+        outcome.behind =
+            self.describe_behind(next.groups.iter().filter(|it| it.through_ms < started_ms));
+        outcome.is_complete = is_complete && !node_backup::is_in_gap(&next);
+        Ok(())
     }
 
-    /// A group that no node can upload keeps what it has.
-    async fn upload_all(self: &Arc<Self>, next: &mut Manifest, problems: &mut Vec<String>) {
-        let mut leaders = BTreeMap::new();
-        for (node, answer) in
-            self.ask_all(Step::Mark(pb::MarkGroups::default()), MARK_TIMEOUT).await
+    /// The newest manifest that can be read, and the greatest sequence that is taken. Fails unless
+    /// the store has the last round that was published.
+    async fn latest_in(&self, backup: &Backup) -> StepResult<(Arc<Manifest>, u64)> {
+        let (rounds, believes) = (&self.backup.rounds, zoo::is(Bug::StoreBelieved));
+        let known = rounds.latest.borrow().clone().filter(|(folder, _)| *folder == backup.folder);
+        let known = known.map(|(_, latest)| latest);
+        let published = self.archive.sequence().max(known.as_ref().map_or(0, |it| it.sequence));
+        if let Some(latest) = known.filter(|it| it.sequence == published && published > 0)
+            && (believes || backup.has_manifest(published).await?)
         {
-            match answer {
-                Ok(answer) => {
-                    leaders.extend(answer.marks.iter().map(|it| (it.group, (node, it.end))))
-                }
-                Err(error) => problems.push(error.to_string()),
-            }
+            rounds.is_lost.store(false, Ordering::Relaxed);
+            return Ok((latest, published));
+        }
+        let newest = match backup.newest().await {
+            Err(error) if error.is_loss() => None,
+            newest => Some(newest?).filter(|it| it.sequence >= published || believes),
+        };
+        rounds.is_lost.store(newest.is_none(), Ordering::Relaxed);
+        let newest = newest.ok_or_else(|| self.archive.lacks(published.max(1)))?;
+        if newest.sequence == 0 {
+            self.archive.proven().await?;
+        }
+        let latest = Arc::new(newest.manifest.unwrap_or_default());
+        rounds.latest.send_replace(Some((backup.folder, latest.clone())));
+        Ok((latest, newest.sequence))
+    }
+
+    async fn publish(&self, backup: &Backup, next: &Manifest, latest: &Manifest) -> StepResult<()> {
+        let rounds = &self.backup.rounds;
+        // After a failure it may be there or not, or another leader's may.
+        rounds.latest.send_replace(None);
+        self.archive.proven_by(next.sequence - 1).await?;
+        backup.publish(next).await?;
+        // In this order, both fail if another store has taken the manifest meanwhile.
+        self.archive.proven_by(next.sequence - 1).await?;
+        self.archive.proven_by(next.sequence).await?;
+        // The erased keys stay for one more round, in case this manifest gets damaged.
+        let (sequence, erasure_id_last) = (next.sequence, latest.erasure_id_last);
+        let round =
+            BackupChange::Round { sequence, erasure_id_last, status: recorded_status(next) };
+        // BEFORE anybody relies on it: a later leader must miss it if the store loses it.
+        let recorded = self.record(backup.folder, round).await;
+        rounds.latest.send_replace(Some((backup.folder, Arc::new(next.clone()))));
+        recorded
+    }
+
+    /// A group that no node can upload keeps what it has. `before` is the folder's last manifest.
+    async fn upload_all(
+        self: &Arc<Self>,
+        next: &mut Manifest,
+        before: (ClusterId, u64),
+        mut suspects: Vec<Suspect>,
+        failures: &mut Vec<String>,
+    ) {
+        let mut leaders = BTreeMap::new();
+        let marks = self.ask_all(Step::Mark(pb::MarkGroups::default()), MARK_TIMEOUT).await;
+        for (node, answer) in marks {
+            let answer = answer.map_err(|it| failures.push(it.to_string())).unwrap_or_default();
+            leaders.extend(answer.marks.iter().map(|it| (it.group, (node, it.end))));
+            suspects.extend(answer.suspects);
         }
         let mut by_node = BTreeMap::<_, Vec<_>>::new();
         for group in &next.groups {
@@ -180,15 +250,24 @@ impl ClusterNode {
                 by_node.entry(node).or_default().push(GroupBackup { marked_end, ..group.clone() });
             }
         }
-        let (sequence, started_ms) = (next.sequence, next.started_ms);
+        let upload = pb::UploadGroups {
+            sequence: next.sequence,
+            started_ms: next.started_ms,
+            groups: Vec::new(),
+            folder: before.0.into(),
+            suspects,
+            sequence_before: before.1,
+        };
         let uploads = by_node.into_iter().map(|(node, groups)| {
-            let step = Step::Upload(pb::UploadGroups { sequence, started_ms, groups });
-            self.ask(node, step, UPLOAD_TIMEOUT)
+            self.ask(
+                node,
+                Step::Upload(pb::UploadGroups { groups, ..upload.clone() }),
+                UPLOAD_TIMEOUT,
+            )
         });
-        for answer in join_all(uploads).await {
-            for group in
-                answer.map_err(|it| problems.push(it.to_string())).unwrap_or_default().groups
-            {
+        for answer in futures::future::join_all(uploads).await {
+            let answer = answer.map_err(|it| failures.push(it.to_string())).unwrap_or_default();
+            for group in answer.groups {
                 if let Ok(index) = next.groups.binary_search_by_key(&group.group, |it| it.group) {
                     next.groups[index] = group;
                 }
@@ -196,27 +275,24 @@ impl ClusterNode {
         }
     }
 
-    async fn collect(&self, collector: &mut Collector, window_ms: u64) -> StepResult<()> {
-        let (rounds, backup): (_, Backup) = (&self.backup.rounds, self.archive.backup().await?);
-        let latest =
-            rounds.latest.borrow().clone().ok_or_else(|| failed("a round is under way"))?;
-        // The newest moment that has all groups stays, however old it is.
-        let old_ms = self.clock().now_ms().saturating_sub(window_ms);
-        let Some(old_ms) = through_ms(&latest).map(|ms| ms.min(old_ms)) else { return Ok(()) };
-        let Some(first) = backup.finished_by(latest.oldest..=latest.sequence, old_ms).await? else {
-            return Ok(());
-        };
-        let oldest = backup.settled(&first, first.groups.iter(), latest.oldest).await?;
-        *rounds.oldest.lock() = (oldest.sequence, first.finished_ms);
-        let mut published = rounds.latest.subscribe();
-        let published =
-            published.wait_for(|it| it.as_ref().is_some_and(|it| it.oldest >= oldest.sequence));
-        rounds.wanted.notify_one();
-        let deadline = Instant::now() + UPLOAD_TIMEOUT;
-        drop(timeout_at(deadline, published).await.map_err(|_| failed("no round has ended"))?);
-        let deleted = collector.collect(&backup, &oldest).await?;
-        tracing::debug!(deleted, oldest = oldest.sequence, "old objects of the backup are deleted");
-        Ok(())
+    /// The deletions of topics among the metadata's entries of a round.
+    async fn deletions(&self, latest: &Manifest, next: &Manifest) -> Vec<Deletion> {
+        let (mut indexes, mut deletions) = (metadata_end(latest)..metadata_end(next), Vec::new());
+        while let Some(replica) = self.registry.replica(GroupId::METADATA)
+            && latest.since_ms > 0
+            && !indexes.is_empty()
+            && let Ok(entries) = self.read_entries(&replica, indexes.clone()).await
+        {
+            for entry in entries {
+                indexes.start = entry.position.index + 1;
+                if let Ok(MetadataCommand::DeleteTopic { name, .. }) =
+                    MetadataCommand::decode(entry.command)
+                {
+                    deletions.push(Deletion { topic: name.to_string(), time_ms: entry.time_ms });
+                }
+            }
+        }
+        deletions
     }
 
     /// 0 if most nodes disagree. The backup's time then hardly advances, and never jumps.
@@ -225,65 +301,7 @@ impl ClusterNode {
     }
 }
 
-/// All groups that exist, with what `latest` has of them.
-fn groups_of(metadata: &MetadataState, latest: &Manifest) -> Vec<GroupBackup> {
-    let tables = metadata.groups().range(..GroupId::PARTITION_FIRST).map(|(group, _)| (group, ""));
-    let partitions = metadata
-        .topics()
-        .iter()
-        .flat_map(|(name, topic)| topic.partitions.iter().map(move |group| (group, name.as_str())));
-    let groups = BTreeMap::from_iter(tables.chain(partitions)).into_iter().map(|(group, topic)| {
-        // A new group had no entries when the last round began.
-        let (group, topic, through_ms) = (group.0, topic.to_owned(), latest.started_ms);
-        let new = GroupBackup { group, topic, through_ms, ..GroupBackup::default() };
-        group_in(latest, group).cloned().unwrap_or(new)
-    });
-    groups.collect()
-}
-
-/// Sets the window, the deleted topics and the erasures.
-fn complete(next: &mut Manifest, latest: &Manifest, metadata: &MetadataState, oldest: (u64, u64)) {
-    next.through_ms = restorable_ms(next, latest);
-    if next.since_ms == 0 && through_ms(next).is_some_and(|ms| ms >= latest.finished_ms) {
-        next.since_ms = latest.finished_ms;
-    }
-    if oldest.0 > next.oldest {
-        (next.oldest, next.since_ms) = (oldest.0, next.since_ms.max(oldest.1));
-    }
-    let mut deleted = BTreeMap::new();
-    for group in latest.groups.iter().filter(|it| group_in(next, it.group).is_none()) {
-        let through_ms = deleted.entry(group.topic.clone()).or_insert(u64::MAX);
-        *through_ms = group.through_ms.min(*through_ms);
-    }
-    next.deleted.extend(
-        deleted.into_iter().map(|(topic, through_ms)| v1::DeletedTopic { topic, through_ms }),
-    );
-    let since_ms = next.since_ms;
-    next.deleted.retain(|deleted| deleted.through_ms >= since_ms.max(1));
-    let mut erasures = BTreeMap::from_iter(next.erasures.drain(..).map(|it| (it.id, it)));
-    erasures.extend(erased_keys(metadata, next.started_ms).map(|it| (it.id, it)));
-    next.erasures = erasures.into_values().filter(|it| it.open_ms >= since_ms).collect();
-}
-
-pub(super) fn erased_keys(
-    metadata: &MetadataState,
-    open_ms: u64,
-) -> impl Iterator<Item = pb::ErasedKey> {
-    metadata.open_erasures().map(move |(id, erasure)| pb::ErasedKey {
-        id,
-        topic_id: Bytes::copy_from_slice(erasure.request.topic_id.0.as_bytes()),
-        partitions: erasure.request.partitions,
-        digest: Bytes::copy_from_slice(&erasure.request.key.0),
-        open_ms,
-    })
-}
-
-/// Whether more than the time has changed.
-fn has_news(next: &Manifest, latest: &Manifest) -> bool {
-    let chains =
-        |it: &Manifest| Vec::from_iter(it.groups.iter().map(|it| (it.group, it.chain.clone())));
-    let erasure_id = |it: &Manifest| it.erasures.last().map(|erasure| erasure.id);
-    next.oldest != latest.oldest
-        || erasure_id(next) > erasure_id(latest)
-        || chains(next) != chains(latest)
+fn metadata_end(manifest: &Manifest) -> u64 {
+    let chain = group_in(manifest, GroupId::METADATA.0).and_then(|group| group.chain.as_ref());
+    chain.map_or(0, |chain| chain.end)
 }

@@ -4,18 +4,24 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use node_backup::{Entry, ObjectWriter, encode_chunk, extend};
+use node_backup::{BackupResult, Entry, ObjectWriter, encode_chunk, extend};
+use node_core::blocks::RemoteSegment;
 use node_core::groups::GroupCommand;
 use node_core::ids::GroupId;
+use node_core::metadata::MetadataCommand;
 use node_core::partition::LogCommand;
 use node_core::position::RaftPosition;
-use quipu_proto::peer::v1::{Chain, Chunk, GroupBackup, GroupMark, UploadGroups};
+use node_core::stamp;
+use node_core::zoo::{self, Bug};
+use quipu_proto::peer::v1::{Chain, Chunk, GroupBackup, GroupMark, Suspect, UploadGroups};
 use tokio::time::Instant;
 
 use super::bases::Need;
-use super::{StepError, StepResult, failed};
+use super::{StepResult, failed};
 use crate::cluster_node::{ClusterNode, Replica, ReplicaKind};
+use crate::partition::{Partition, PartitionView};
 use node_raft::{LogCommandBytes, Role};
 use node_runtime::admission::Work;
 use node_runtime::env::{WorkClass, random_u64, run_blocking};
@@ -30,35 +36,64 @@ struct Round {
 }
 
 impl ClusterNode {
-    /// The linearizable ends of these groups, or of all, as far as this node leads them.
-    pub(super) async fn mark(&self, groups: &[u32]) -> Vec<GroupMark> {
+    /// The linearizable ends of these groups, or of all for a round, as far as this node leads
+    /// them. Also returns the segments that its replicas could not read.
+    pub(super) async fn mark(&self, groups: &[u32]) -> (Vec<GroupMark>, Vec<Suspect>) {
         let replicas = match groups {
             [] => {
-                self.backup.bases.release();
+                self.backup.bases.release(self.archive.folder());
                 self.registry.all()
             }
             groups => groups.iter().filter_map(|it| self.registry.replica(GroupId(*it))).collect(),
         };
+        let mut suspects = Vec::new();
+        suspects
+            .extend((!groups.is_empty() && self.backup.seeds.take_loss()).then(Suspect::default));
+        for partition in replicas.iter().filter_map(|replica| replica.partition()) {
+            let (group, lost) = (partition.group().0, &mut *partition.lost_segments());
+            let segments = match (groups.is_empty(), partition.leads()) {
+                (true, true) => Vec::new(),
+                (true, false) => lost.take(),
+                (false, _) => lost.all().take(1).cloned().collect(),
+            };
+            suspects.extend(segments.iter().map(|it| Suspect { group, segment: it.encode() }));
+        }
         let marks = self.confirmed_ends(replicas).await.into_iter().map(|(replica, end)| {
-            let high_watermark = replica.partition().map_or(0, |it| it.view().high_watermark);
-            GroupMark { group: replica.raft().group().0, end, high_watermark }
+            let mark = GroupMark { group: replica.raft().group().0, end, ..GroupMark::default() };
+            let Some(partition) = replica.partition().filter(|_| !groups.is_empty()) else {
+                return mark;
+            };
+            let view = partition.view();
+            GroupMark {
+                high_watermark: view.high_watermark,
+                erasure_id: view.erasure_id(),
+                is_local: view.is_local(),
+                awaited: self.awaited_by_restore(partition, &view),
+                ..mark
+            }
         });
-        marks.collect()
+        (marks.collect(), suspects)
     }
 
     /// Returns the groups that it has extended.
     pub(super) async fn upload(
         self: &Arc<Self>,
-        UploadGroups { sequence, started_ms, mut groups }: UploadGroups,
+        request: UploadGroups,
     ) -> StepResult<Vec<GroupBackup>> {
+        let UploadGroups { sequence, started_ms, mut groups, sequence_before, .. } = request;
+        let backup = self.archive.proven_by(sequence_before).await?;
+        if backup.folder != self.archive.folder_named(&request.folder) {
+            return Err(failed("it does not know of the new backup yet"));
+        }
+        for Suspect { group, segment } in request.suspects {
+            if let Some(partition) = self.registry.partition(GroupId(group)).filter(|it| it.leads())
+            {
+                partition.lost_segments().suspect(&RemoteSegment::decode(segment)?);
+            }
+        }
         let replicas = groups.iter().filter_map(|it| self.registry.replica(GroupId(it.group)));
         let ends = self.confirmed_ends(replicas.collect()).await;
-        let writer = ObjectWriter::of_round(
-            self.archive.backup().await?,
-            sequence,
-            started_ms,
-            random_u64(),
-        );
+        let writer = ObjectWriter::of_round(backup, sequence, started_ms, random_u64());
         let deadline = Instant::now() + limits::BACKUP_UPLOAD_WITHIN;
         let (mut round, mut extended) =
             (Round { sequence, started_ms, writer, deadline }, Vec::new());
@@ -68,8 +103,22 @@ impl ClusterNode {
             let Ok((replica, end)) = found.map(|index| &ends[index]) else { continue };
             extended.push(self.extend_group(&mut round, group, replica, *end).await?);
         }
-        round.writer.flush().await?;
+        self.finish_objects(&mut round.writer, sequence_before).await?;
         Ok(extended)
+    }
+
+    /// Fails if another store has taken an upload. That needs the proof BEFORE the reads.
+    pub(super) async fn finish_objects(
+        &self,
+        writer: &mut ObjectWriter,
+        sequence: u64,
+    ) -> BackupResult<()> {
+        writer.flush().await?;
+        if !writer.is_empty() && !zoo::is(Bug::StoreBelieved) {
+            self.archive.proven_by(sequence).await?;
+            writer.confirm().await?;
+        }
+        Ok(())
     }
 
     /// Uploads entries from the start of `indexes` on. Fails only if the store does.
@@ -79,7 +128,7 @@ impl ClusterNode {
         mut indexes: Range<u64>,
         writer: &mut ObjectWriter,
         deadline: Option<Instant>,
-    ) -> StepResult<Vec<Chunk>> {
+    ) -> BackupResult<Vec<Chunk>> {
         let (flow, mut chunks) = (self.shared.admission.flow(Work::Clean, ""), Vec::new());
         while !indexes.is_empty() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
             let permit = flow.admit(limits::BLOCK_PLAIN_BYTES).await;
@@ -121,9 +170,11 @@ impl ClusterNode {
         replica: &Arc<Replica>,
         end: u64,
     ) -> StepResult<GroupBackup> {
-        let (id, log_start) = (replica.raft().group(), replica.raft().log().settled().start);
-        let first = self.archive.journal_start(id).map_or(log_start, |start| start.min(log_start));
-        self.note_sizes(&mut group, replica);
+        let (id, first) = (replica.raft().group(), replica.raft().log().settled().start);
+        group.failure = self.backup.bases.failure(id).unwrap_or_default();
+        if let Some(partition) = replica.partition() {
+            self.note_partition(&mut group, partition, round.sequence);
+        }
         // A new group is complete from its first entry on. Any other needs a base, which is no part
         // of a round: it may be large.
         let is_new = group.chain.is_none() && group.through_ms > 0 && !is_restored(self, replica);
@@ -136,6 +187,7 @@ impl ClusterNode {
             chunks.retain(|chunk| chunk.shared_since_ms.is_none() || chunk.end > *own_end);
         }
         let base = self.backup.bases.released(id, group.chain.as_ref()).map(|mut base| {
+            base.erased_id = base.erased_id.max(old.as_ref().map_or(0, |old| old.erased_id));
             extend(&mut base, old.as_ref().map_or(&[], |old| &old.chunks));
             base
         });
@@ -162,60 +214,108 @@ impl ClusterNode {
         // After a gap, only moments after this round can be restored.
         if old.is_none() {
             group.gap_ms = round.started_ms;
+            group.gap_cause = match group.chain.is_none() && is_restored(self, replica) {
+                true => "it was restored, and its first snapshot was not uploaded yet",
+                false => "its entries were purged before their upload: a disk was low, or a snapshot has overtaken its leader",
+            }
+            .to_owned();
         } else if reached >= end {
             group.through_ms = round.started_ms;
         }
-        self.renew_base(replica, &chain, round.sequence, round.started_ms);
+        self.renew_base(replica, &group, &chain, round.sequence, round.started_ms);
         group.marked_end = group.marked_end.min(chain.end);
         Ok(GroupBackup { chain: Some(chain), ..group })
     }
 
-    fn note_sizes(&self, group: &mut GroupBackup, replica: &Replica) {
-        let Some(view) = replica.partition().map(|partition| partition.view()) else { return };
+    /// Adds its sizes, and what it lacks in the store.
+    fn note_partition(&self, group: &mut GroupBackup, partition: &Partition, sequence: u64) {
+        let (view, term) = (partition.view(), partition.raft().summary().term);
         let remote = view.sealed.as_ref().filter(|sealed| sealed.remote.is_some());
         group.local_bytes = view.local_bytes();
         group.remote_bytes = remote.map_or(0, |sealed| sealed.bytes);
-        group.is_copying = remote.is_some_and(|it| it.own_end(self.cluster_id) < it.offsets.end);
+        group.is_copying =
+            remote.is_some_and(|it| it.own_end(self.archive.folder()) < it.offsets.end);
+        group.is_recalling = !partition.config().is_tiered() && !view.is_local();
+        group.erased_id = view.sealed.as_ref().map_or(0, |it| it.last_pass.erased_id_last);
+        group.failure = partition.store_failure().unwrap_or(std::mem::take(&mut group.failure));
+        let lost = &mut *partition.lost_segments();
+        if std::mem::replace(&mut lost.term, term) != term {
+            group
+                .lost
+                .iter()
+                .flat_map(|it| RemoteSegment::decode(it.clone()))
+                .for_each(|it| lost.suspect(&it));
+        }
+        group.lost = lost.all().map(RemoteSegment::encode).collect();
+        // It is repeated until the chain shows it, because this round may fail.
+        if std::mem::take(&mut lost.wants_base) {
+            lost.base_number = Some((self.archive.folder(), sequence));
+        }
+        let number = lost.base_number.filter(|(folder, _)| *folder == self.archive.folder());
+        group.damaged_number = group.damaged_number.max(number.map_or(0, |(_, number)| number));
+    }
+
+    /// What a restored partition must do before it may serve.
+    fn awaited_by_restore(&self, partition: &Partition, view: &PartitionView) -> Option<String> {
+        let metadata = self.metadata();
+        let policy = self.clean_policy(&metadata, partition)?;
+        let is_tiered = policy.config.is_tiered() && self.archive.is_on();
+        let what = match view.sealed.as_ref().is_some_and(|it| it.erased.has_inherited()) {
+            _ if policy.recalls => "its records are being downloaded",
+            true if !is_tiered => "erased records are being removed",
+            _ => return None,
+        };
+        Some(partition.clean_failure().map_or(what.to_owned(), |error| format!("{what}: {error}")))
     }
 
     /// At least the first of the entries, and at most a chunk.
-    async fn read_entries(&self, replica: &Replica, indexes: Range<u64>) -> StepResult<Vec<Entry>> {
-        let (raft, now_ms) = (replica.raft(), self.clock().now_ms());
-        let mut entries = self.archive.journaled(raft.group(), indexes.clone());
-        if entries.is_empty() {
-            let journal_start =
-                self.archive.journal_start(raft.group()).filter(|it| *it > indexes.start);
-            let indexes =
-                indexes.start..journal_start.map_or(indexes.end, |it| it.min(indexes.end));
-            let read =
-                raft.log().read_commands(WorkClass::Upkeep, indexes, limits::BACKUP_CHUNK_BYTES);
-            entries.extend(read.await?.into_iter().map(
-                |LogCommandBytes { index, term, bytes }| Entry {
-                    position: RaftPosition { term, index },
-                    time_ms: now_ms,
-                    command: bytes,
-                },
-            ));
-        }
-        if entries.first().is_none_or(|first| first.position.index != indexes.start) {
-            return Err::<_, StepError>(failed(format!("entry {} is purged", indexes.start)));
+    pub(super) async fn read_entries(
+        &self,
+        replica: &Replica,
+        indexes: Range<u64>,
+    ) -> StepResult<Vec<Entry>> {
+        let (raft, start) = (replica.raft(), indexes.start);
+        let read = raft.log().read_commands(WorkClass::Upkeep, indexes, limits::BACKUP_CHUNK_BYTES);
+        let read = read.await?;
+        if read.first().is_none_or(|first| first.index != start) {
+            return Err(failed(format!("entry {start} is purged")));
         }
         // An entry without a time is no later than the next one.
+        let now_ms = self.clock().now_ms();
         let mut next_ms = now_ms;
-        for entry in entries.iter_mut().rev() {
-            let time = match replica.local_replica().kind {
-                ReplicaKind::Partition { .. } => LogCommand::time_of(&entry.command),
-                ReplicaKind::Coordinator => {
-                    GroupCommand::decode(entry.command.clone()).ok().map(|it| it.time())
-                }
-                ReplicaKind::Metadata => None,
+        let entries = read.into_iter().rev().map(|LogCommandBytes { index, term, bytes }| {
+            let own_ms = time_of(&replica.local_replica().kind, &bytes).filter(|ms| *ms > 0);
+            let applied_ms = || {
+                self.archive.applied_ms(raft.group(), index).map_or(next_ms, |ms| ms.min(next_ms))
             };
-            let own_ms = time.map(|time| time.ms().min(now_ms)).filter(|ms| *ms > 0);
-            next_ms = own_ms.unwrap_or(entry.time_ms.min(next_ms));
+            next_ms = own_ms.map_or_else(applied_ms, |ms| ms.min(now_ms));
             // Such an entry changes nothing, so it must not end a restore.
-            entry.time_ms = if entry.command.is_empty() { 0 } else { next_ms };
-        }
+            let time_ms = if bytes.is_empty() { 0 } else { next_ms };
+            Entry { position: RaftPosition { term, index }, time_ms, command: bytes }
+        });
+        let mut entries = Vec::from_iter(entries);
+        entries.reverse();
         Ok(entries)
+    }
+}
+
+/// Its leader's clock, if a command has it.
+fn time_of(kind: &ReplicaKind, command: &Bytes) -> Option<u64> {
+    let stamped = || stamp::split(command.clone()).0;
+    match kind {
+        ReplicaKind::Partition { .. } => LogCommand::time_of(command).map(|time| time.ms()),
+        ReplicaKind::Coordinator => {
+            stamped().or_else(|| Some(GroupCommand::decode(command.clone()).ok()?.time().ms()))
+        }
+        ReplicaKind::Metadata => {
+            stamped().or_else(|| match MetadataCommand::decode(command.clone()).ok()? {
+                MetadataCommand::CreateTopic(create)
+                | MetadataCommand::CreateAssignedTopic(create, _) => {
+                    Some(create.time.ms()).filter(|_| !zoo::is(Bug::TimeInMemory))
+                }
+                _ => None,
+            })
+        }
     }
 }
 

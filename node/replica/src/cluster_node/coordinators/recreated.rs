@@ -33,8 +33,13 @@ impl Recreated {
         newest: impl Fn(&TopicName) -> Vec<(GroupId, EntryTime)>,
     ) {
         self.noted = metadata.applied();
-        for (name, topic) in metadata.topics() {
+        for (name, topic) in metadata.all_topics() {
             let before = self.ids.insert(name.clone(), topic.id);
+            // A restore replaces the offsets itself, and those of a recovery still hold.
+            if !topic.lineage.ancestors.is_empty() {
+                self.stale.retain(|(_, stale), _| stale != name);
+                continue;
+            }
             if before.is_none_or(|before| before == topic.id) {
                 continue;
             }
@@ -43,7 +48,7 @@ impl Recreated {
             }
         }
         // Remember a deleted topic while it has offsets that its successor could inherit.
-        let known = |name: &TopicName| metadata.topics().contains_key(name);
+        let known = |name: &TopicName| metadata.any_topic(name).is_some();
         self.ids.retain(|name, _| known(name) || !newest(name).is_empty());
     }
 

@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use node_core::metadata::MetadataState;
+use node_core::partition::retention::Retention;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::placement::Placement;
 use crate::cluster_node::ClusterNode;
 use crate::partition::{CleanError, CleanPolicy, Partition, PassKind};
 use node_runtime::limits;
@@ -22,9 +24,14 @@ impl ClusterNode {
                 tokio::task::consume_budget().await;
                 if let Some(partition) = replica.partition().filter(|it| it.leads())
                     && let Some(policy) = self.clean_policy(&self.metadata(), partition)
-                    && let Err(error) = Box::pin(self.clean(partition, kind, policy)).await
                 {
-                    tracing::debug!(group = %partition.group(), %error, "the cleaner has stopped");
+                    let result = Box::pin(self.clean(partition, kind, policy)).await;
+                    if kind == PassKind::Seal && (result.is_err() || !partition.is_pausing()) {
+                        partition.note_turn(&result);
+                    }
+                    if let Err(error) = result {
+                        tracing::debug!(group = %partition.group(), %error, "the cleaner has stopped");
+                    }
                 }
             }
             match kind {
@@ -47,21 +54,35 @@ impl ClusterNode {
         policy: CleanPolicy,
     ) -> Result<(), CleanError> {
         partition.repair_for_snapshot().await;
+        // What fails here must not keep the others from repairing it, or from their work.
+        let mut tended = Ok(());
+        if kind == PassKind::Seal {
+            tended = partition.mend_segments(&policy).await;
+        }
         // In both tasks, because a partition may be in a pass whenever the other one looks.
         if self.liveness.clock_is_trusted() {
-            partition.expire_blocks(&policy).await?;
+            tended = tended.and(partition.expire_blocks(&policy).await);
         }
         // The first restored partitions' copies would delay those that don't serve yet.
         if kind == PassKind::Seal && policy.uploads && !self.is_seeding() {
-            partition.adopt_blocks().await?;
+            tended = tended.and(partition.adopt_blocks().await);
         }
-        if !partition.needs_pass(kind, &policy).await? {
-            return Ok(());
+        let is_due = match policy.recalls {
+            true => kind == PassKind::Full && !partition.is_pausing(),
+            false => partition.needs_pass(kind, &policy).await?,
+        };
+        if !is_due {
+            return tended;
         }
         // An earlier leader may have known newer settings, and built its blocks by them.
         let metadata = self.fresh_metadata(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
-        let Some(policy) = self.clean_policy(&metadata, partition) else { return Ok(()) };
-        partition.clean(kind, &policy).await
+        match self.clean_policy(&metadata, partition) {
+            Some(fresh) if fresh.recalls != policy.recalls => {}
+            Some(fresh) if fresh.recalls => partition.recall_blocks().await?,
+            Some(fresh) => partition.clean(kind, &fresh).await?,
+            None => {}
+        }
+        tended
     }
 
     /// Whether passes are about to upload much of the log, which a base would upload again.
@@ -74,15 +95,14 @@ impl ClusterNode {
     }
 
     /// `None` if the partition has nothing to do with the cleaner.
-    fn clean_policy(&self, metadata: &MetadataState, partition: &Partition) -> Option<CleanPolicy> {
-        let topic = metadata.topics().get(&partition.topic)?;
-        let (config, sealed) = (&topic.config, partition.view().sealed);
-        let has_blocks = sealed.as_ref().is_some_and(|it| !it.offsets.is_empty());
-        // Local blocks take the place of the log, so they go to the store only on request.
-        let stays_local = config.compacts() || config.has_proofs() || has_blocks;
-        let uploads = sealed.as_ref().is_some_and(|sealed| sealed.remote.is_some())
-            || (metadata.settings().object_store().is_some()
-                && (config.is_tiered() || !stays_local));
+    pub(in crate::cluster_node) fn clean_policy(
+        &self,
+        metadata: &MetadataState,
+        partition: &Partition,
+    ) -> Option<CleanPolicy> {
+        let (topic, view) = (metadata.any_topic(&partition.topic)?, partition.view());
+        let (config, sealed) = (&topic.config, view.sealed.clone());
+        let Placement { uploads, recalls, stays_local } = Placement::of(metadata, config, &view);
         let is_cleaned = stays_local || uploads || sealed.is_some();
         if !is_cleaned || !topic.partitions.contains(&partition.group()) {
             return None;
@@ -102,7 +122,11 @@ impl ClusterNode {
             compaction,
             erasure_id_due: due.map_or(0, |(id, _)| *id),
             uploads,
-            local_retention: config.local_retention(metadata.settings()),
+            recalls,
+            local_retention: match uploads {
+                true => config.local_retention(metadata.settings()),
+                false => Retention::default(),
+            },
             backup_interval_ms: metadata.settings().backup_interval_ms(),
         })
     }

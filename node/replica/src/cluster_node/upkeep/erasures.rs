@@ -27,7 +27,7 @@ impl ClusterNode {
             }
             let mut proposals = Vec::new();
             for ((name, topic_id), erasures) in by_topic {
-                let Some(topic) = metadata.topics().get(name).filter(|it| it.id == topic_id) else {
+                let Some(topic) = metadata.any_topic(name).filter(|it| it.id == topic_id) else {
                     continue;
                 };
                 for (number, group) in (0..).zip(&topic.partitions) {
@@ -41,7 +41,8 @@ impl ClusterNode {
                         new.filter(|it| number < it.1.partitions).map(|it| (it.0, it.1.key)),
                     );
                     if !keys.is_empty() {
-                        proposals.push(async move { partition.hide(topic_id, keys).await });
+                        let salt = topic.salt();
+                        proposals.push(async move { partition.hide(salt, keys).await });
                     }
                 }
             }

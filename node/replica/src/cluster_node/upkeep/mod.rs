@@ -1,12 +1,14 @@
 //! The background work of feature level 8, and what a node remembers of it across restarts.
 //!
 //! - `cleaning`: runs the passes of the partitions that this node leads.
+//! - `placement`: whether their blocks belong on the nodes or in the object store.
 //! - `erasures`: hides keys, reports their removal, and sweeps the files.
 //! - `scrubs`: schedules scrubs; `replica_scrub`: checks one replica.
 //! - `report`: the state of all this, on this node and in the cluster.
 
 mod cleaning;
 mod erasures;
+mod placement;
 mod replica_scrub;
 mod report;
 mod scrubs;

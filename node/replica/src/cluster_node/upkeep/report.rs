@@ -134,6 +134,7 @@ impl IntegritySurvey {
             due_ms: due_ms(metadata, erasure),
             done_ms: *done_ms,
             missing: missing.take(limits::REPORTED_PARTITIONS_MAX).collect(),
+            ..v1::Erasure::default()
         }
     }
 }

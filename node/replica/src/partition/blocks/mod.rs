@@ -4,8 +4,9 @@
 //! records, so a reader takes what it finds.
 //!
 //! - `read`: batches and stamps, for all reads; `pages`: the blocks of a snapshot.
-//! - `remote`: the blocks in the object store.
+//! - `remote`: the blocks in the object store; `lost`: those that it may lack.
 
+mod lost;
 mod pages;
 mod read;
 mod remote;
@@ -22,6 +23,7 @@ use node_core::partition::{CleanStep, Sealed};
 use parking_lot::Mutex;
 use quipu_proto::peer::v1 as pb;
 
+pub(crate) use self::lost::LostSegments;
 pub(super) use self::pages::BlockPages;
 pub(super) use self::read::records_of;
 use super::index::IndexError;
@@ -39,6 +41,7 @@ pub(super) struct BlockStore {
     stored: AtomicU64,
     /// An offset in a damaged block that a snapshot needs.
     needs_repair: Mutex<Option<u64>>,
+    pub(super) lost: Mutex<LostSegments>,
 }
 
 impl BlockStore {
@@ -52,7 +55,8 @@ impl BlockStore {
         let sealed = sealed.transpose().map_err(row::damaged)?;
         let generation = sealed.as_ref().map_or(0, |sealed| sealed.generation);
         let (applied, stored) = (Mutex::new((table, generation)), AtomicU64::new(generation));
-        Ok((Self { engine, applied, stored, needs_repair: Mutex::default() }, sealed))
+        let (needs_repair, lost) = Default::default();
+        Ok((Self { engine, applied, stored, needs_repair, lost }, sealed))
     }
 
     /// Changes the blocks as the entry at `index` says. They ended at `end_before`.

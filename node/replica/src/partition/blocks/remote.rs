@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures::TryFutureExt as _;
 use node_core::blocks::{Block, BlockIndex, Placed, RemoteSegment, SegmentIndex};
 use node_objects::{StoreError, StoreResult};
 use tokio::time::timeout;
@@ -45,7 +46,7 @@ impl BatchReader {
         &self,
         segment: &RemoteSegment,
     ) -> Result<Arc<SegmentIndex>, BatchReadError> {
-        self.patiently(self.context.archive.index(segment)).await
+        self.patiently(segment, self.context.archive.index(segment)).await
     }
 
     pub(super) async fn fetch_block(
@@ -55,7 +56,7 @@ impl BatchReader {
         access: Access,
     ) -> Result<Block, BatchReadError> {
         let (block, wants_next) =
-            self.patiently(self.context.archive.block(segment, offset, access)).await?;
+            self.patiently(segment, self.context.archive.block(segment, offset, access)).await?;
         let next = segment.offsets.end;
         if wants_next
             && next < self.shared.view.borrow().sealed_end()
@@ -91,8 +92,14 @@ impl BatchReader {
     /// A client's read gives up early, because the other partitions of its request wait too.
     async fn patiently<T>(
         &self,
+        segment: &RemoteSegment,
         fetch: impl Future<Output = StoreResult<T>>,
     ) -> Result<T, BatchReadError> {
+        let fetch = fetch.inspect_err(|_| {
+            if self.context.archive.take_damaged(segment.name) {
+                self.shared.blocks.lost.lock().suspect(segment);
+            }
+        });
         if matches!(self.disk, WorkClass::Upkeep | WorkClass::Index) {
             return Ok(fetch.await?);
         }

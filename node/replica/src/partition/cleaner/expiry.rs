@@ -52,7 +52,8 @@ impl Partition {
     }
 
     /// Purges the log up to the last checkpoint whose records are all sealed. The entries of remote
-    /// segments stay for their `local` retention, or until the disk runs low.
+    /// segments stay for their `local` retention, or until the disk runs low, and until the store has
+    /// shown those segments whole.
     pub(super) async fn purge_sealed(&self, local: Retention) -> Result<(), CleanError> {
         let view = self.view();
         let Some(sealed) = &view.sealed else { return Ok(()) };
@@ -68,16 +69,23 @@ impl Partition {
                 || Some(it.time.ms()) <= old_ms
                 || local.bytes.is_some_and(|bytes| view.bytes_total - it.bytes_total >= bytes)
         };
-        let sealed =
+        let spare =
             view.checkpoints.iter().take_while(|it| it.next_offset <= end).take_while(is_spare);
-        let indexes =
-            sealed.filter(|it| it.next_offset > view.stored_from).map(|it| it.position.index);
         let (replicated, purgeable_end) = (self.replicated_index(), self.purgeable_end());
-        let last =
-            indexes.take_while(|index| *index <= replicated && *index < purgeable_end).last();
-        if let Some(checkpoint_index) =
-            last.filter(|_| !(lacks_pointers && self.config().keys_indexed))
-        {
+        let purgeable = spare
+            .filter(|it| it.next_offset > view.stored_from)
+            .take_while(|it| it.position.index <= replicated && it.position.index < purgeable_end);
+        // The records from here on would be in the store alone.
+        let local_start = view.sealed_end().max(view.log_start);
+        let (kept, freed): (Vec<&CheckpointSummary>, Vec<&CheckpointSummary>) =
+            purgeable.partition(|it| it.next_offset <= local_start);
+        let step = limits::CHECKPOINTS_UPLOADED_AT_ONCE * limits::REMOTE_SEGMENT_BYTES;
+        let bytes_max = freed.first().map_or(0, |first| first.bytes_total + step);
+        let last = freed.iter().rfind(|it| it.bytes_total <= bytes_max).or(kept.last());
+        if let Some(checkpoint) = last.filter(|_| !(lacks_pointers && self.config().keys_indexed)) {
+            self.confirm_offsets(local_start..checkpoint.next_offset.min(sealed.offsets.end))
+                .await?;
+            let checkpoint_index = checkpoint.position.index;
             let command =
                 AdvanceStart { time: self.stamp(self.context.clock.now_ms()), checkpoint_index };
             self.activity.touch();

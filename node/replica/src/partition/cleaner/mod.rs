@@ -4,11 +4,14 @@
 //! - `schedule`: whether a pass is due; `pass`: its steps; `key_map`: each key's newest offset.
 //! - `rewriter`: decides for each record, and builds the blocks; `expiry`: retention of blocks.
 //! - `pacer`: the pauses of a pass while clients append; `upload`: remote segments.
+//! - `mend`: checks and replaces those; `recall`: makes their blocks local again.
 
 mod expiry;
 mod key_map;
+mod mend;
 mod pacer;
 mod pass;
+mod recall;
 mod rewriter;
 mod schedule;
 mod upload;
@@ -16,6 +19,7 @@ mod upload;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use node_backup::BackupError;
 use node_core::ids::{NodeUuid, TopicId};
 use node_core::partition::retention::Retention;
 use node_core::partition::{CheckpointSummary, Clean, CleanStep, KeyDigest};
@@ -37,6 +41,8 @@ pub struct CleanPolicy {
     pub erasure_id_due: u64,
     /// New blocks go to the object store.
     pub uploads: bool,
+    /// The remote blocks must become local BEFORE any pass.
+    pub recalls: bool,
     /// Of the entries that the object store has too.
     pub local_retention: Retention,
     pub backup_interval_ms: u64,
@@ -61,6 +67,8 @@ pub enum CleanError {
     Raft(#[from] RaftGroupError),
     #[error(transparent)]
     Store(#[from] StoreError),
+    #[error(transparent)]
+    Object(#[from] BackupError),
     #[error("the backup does not have the newest entries yet")]
     Backup,
     #[error("the leader or the blocks have changed")]
@@ -80,6 +88,8 @@ pub(super) struct Cleaner {
     begun: tokio::sync::Mutex<Option<Box<Begun>>>,
     /// Of the last pass, with the time for the next one.
     failure: Mutex<Option<Box<(CleanError, Instant)>>>,
+    /// Why the last job has failed that needs the store, until one has succeeded.
+    store_failure: Mutex<Option<Box<str>>>,
     /// A proof waits for the records below this offset.
     pub(super) wanted_end: AtomicU64,
 }
@@ -111,15 +121,39 @@ impl Partition {
         let Ok(mut begun) = self.cleaner.begun.try_lock() else { return Ok(()) };
         let began = Instant::now();
         let result = Box::pin(pass::run(self, kind, policy, &mut begun)).await;
-        let pause = match result {
-            Err(CleanError::Batch(_) | CleanError::NoSpace | CleanError::Store(_)) => {
-                limits::CLEANER_RETRY_FACTOR
+        self.note_pass(&result, began);
+        result.inspect(|()| _ = self.context.metrics.cleaner_passes.inc())
+    }
+
+    /// Whether the last pass has failed too recently for another.
+    pub fn is_pausing(&self) -> bool {
+        self.cleaner.failure.lock().as_ref().is_some_and(|it| Instant::now() < it.1)
+    }
+
+    /// Takes the result of all that the cleaner does for this partition in one turn.
+    pub fn note_turn(&self, result: &Result<(), CleanError>) {
+        match result {
+            Ok(()) => *self.cleaner.store_failure.lock() = None,
+            Err(error @ (CleanError::Store(_) | CleanError::Object(_))) => {
+                *self.cleaner.store_failure.lock() = Some(error.to_string().into());
             }
+            Err(_) => {}
+        }
+    }
+
+    /// Why its segments are not uploaded or not confirmed.
+    pub(crate) fn store_failure(&self) -> Option<String> {
+        self.cleaner.store_failure.lock().as_deref().map(str::to_owned)
+    }
+
+    fn note_pass(&self, result: &Result<(), CleanError>, began: Instant) {
+        use CleanError::{Batch, NoSpace, Object, Store};
+        let pause = match result {
+            Err(Batch(_) | NoSpace | Store(_) | Object(_)) => limits::CLEANER_RETRY_FACTOR,
             _ => 0,
         };
         let again = Instant::now() + began.elapsed() * pause;
         *self.cleaner.failure.lock() = result.clone().err().map(|error| Box::new((error, again)));
-        result.inspect(|()| _ = self.context.metrics.cleaner_passes.inc())
     }
 
     /// Keeps the blocks as they are until the result is dropped.
@@ -162,6 +196,16 @@ impl Partition {
         let live =
             status.matched.iter().filter(|(id, _)| status.members.get(id).is_some_and(is_alive));
         live.filter_map(|(_, matched)| *matched).min().unwrap_or(u64::MAX)
+    }
+
+    /// Fails if `bytes` don't fit on this disk, or any replica's disk has reached its reserve.
+    fn check_space(&self, bytes: u64) -> Result<(), CleanError> {
+        let (status, liveness) = (self.raft.status(), &self.context.linearizer.liveness);
+        let left = self.shared.blocks.space_left();
+        if left < bytes || liveness.disk_low(status.members.values().copied()) {
+            return Err(CleanError::NoSpace);
+        }
+        Ok(())
     }
 
     /// A transfer would begin again. A full disk is worse, because it stops all appends.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use node_core::blocks::{BlockIndex, Placed};
+use node_core::blocks::{BlockIndex, Placed, RemoteSegment};
 use node_core::partition::retention::Retention;
 use node_core::partition::{CleanStep, PassResult, Sealed};
 use node_core::zoo::{self, Bug};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::key_map::KeyMap;
 use super::pacer::Pacer;
 use super::rewriter::Rewriter;
-use super::upload::Upload;
+use super::upload::{Origin, Upload};
 use super::{Begun, CleanError, CleanPolicy, PassKind};
 use crate::archive::Access;
 use crate::partition::back_pointers::BackPointers;
@@ -37,7 +37,8 @@ struct Pass {
     kind: PassKind,
     /// The blocks of the next segment, if they go to the object store.
     upload: Option<Upload>,
-    local_retention: Retention,
+    /// `None` if it only replaces one segment.
+    local_retention: Option<Retention>,
 }
 
 pub(super) async fn run(
@@ -71,22 +72,16 @@ pub(super) async fn run(
     if policy.config.keys_indexed && !unindexed.is_empty() {
         return Err(ReadError::KeyIndexBehind { offsets: unindexed }.into());
     }
-    let reader = BatchReader { disk: WorkClass::Upkeep, ..partition.reader.clone() };
     let is_erasing = erasure_id > sealed.last_pass.erased_id_last || sealed.erased.has_inherited();
     let is_urgent =
         policy.compaction.is_none() || policy.config.has_proofs() || is_erasing || is_copy;
-    let pacer = Pacer::new(partition.context.metrics.append.bytes.get());
-    let mut pass = Pass {
-        partition: partition.clone(),
-        reader,
-        term,
-        generation,
-        is_urgent,
-        pacer,
-        kind,
-        upload: policy.uploads.then(Upload::default),
-        local_retention: policy.local_retention,
-    };
+    let mut pass = Pass { is_urgent, ..Pass::new(partition, kind, policy, term, generation) };
+    if was_full {
+        // The pass ends the use of these records in the log, and keeps the segments that it can.
+        partition
+            .confirm_offsets(view.sealed_end().max(sealed.offsets.start)..sealed.offsets.end)
+            .await?;
+    }
     let mut result = PassResult { was_full, has_pointers: false, ..sealed.last_pass };
     let compaction = policy.compaction.filter(|_| was_full);
     let start = result.compacted_end.max(sealed.log_start);
@@ -114,7 +109,7 @@ pub(super) async fn run(
         checkpoint =
             *near.filter(|it| it.next_offset < checkpoint.next_offset).unwrap_or(&checkpoint);
     } else if !policy.uploads {
-        pass.check_space(view.unsealed_bytes())?;
+        partition.check_space(view.unsealed_bytes())?;
     }
     if was_full {
         (result.compacted_bytes, result.tombstone_ms) = (0, None);
@@ -133,6 +128,37 @@ pub(super) async fn run(
     pass.wait_for_followers(checkpoint_index).await;
     pass.propose(CleanStep::Finish { checkpoint_index, result }).await?;
     tracing::debug!(group = %partition.group(), ?result, "the cleaner has finished a pass");
+    Ok(())
+}
+
+/// Replaces a segment by one that is built from the log.
+pub(super) async fn seal_again(
+    partition: &Arc<Partition>,
+    policy: &CleanPolicy,
+    segment: &RemoteSegment,
+) -> Result<(), CleanError> {
+    partition.context.archive.check_up()?;
+    let term = partition.raft.summary().term;
+    let view = partition.linearizable_view(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
+    let sealed = view.sealed.clone().ok_or(CleanError::Overtaken)?;
+    let Range { start, end } = segment.offsets;
+    let placed = partition.reader.placed_at(end - 1).await?;
+    if placed != Placed::Remote(segment.clone()) || start.max(view.log_start) < view.sealed_end() {
+        return Err(CleanError::Overtaken);
+    }
+    let mut pass = Pass {
+        upload: Some(Upload::replacing(segment.data_bytes)),
+        local_retention: None,
+        ..Pass::new(partition, PassKind::Seal, policy, term, sealed.generation)
+    };
+    let start = start.max(sealed.offsets.start);
+    let before = Arc::new(Sealed { offsets: start..start, ..Sealed::clone(&sealed) });
+    let (map, result) =
+        (KeyMap::new(start, 0).or(Err(CleanError::NoMemory))?, PassResult::default());
+    let mut rewriter = Box::new(Rewriter::new(before.clone(), policy, map, result, 0));
+    rewriter.end = end;
+    pass.rewrite(rewriter, &before, end).await?;
+    tracing::info!(group = %partition.group(), %segment.name, "a remote segment is uploaded again");
     Ok(())
 }
 
@@ -194,6 +220,26 @@ async fn await_backup(
 }
 
 impl Pass {
+    fn new(
+        partition: &Arc<Partition>,
+        kind: PassKind,
+        policy: &CleanPolicy,
+        term: u64,
+        generation: u64,
+    ) -> Self {
+        Self {
+            partition: partition.clone(),
+            reader: BatchReader { disk: WorkClass::Upkeep, ..partition.reader.clone() },
+            term,
+            generation,
+            is_urgent: true,
+            pacer: Pacer::new(partition.context.metrics.append.bytes.get()),
+            kind,
+            upload: policy.uploads.then(Upload::default),
+            local_retention: Some(policy.local_retention),
+        }
+    }
+
     /// Waits until the next step may begin.
     async fn admit(&mut self) -> Permit {
         let context = &self.partition.context;
@@ -310,6 +356,7 @@ impl Pass {
             rewriter = self.step(rewriter, add).await?;
             offset = rewriter.map.skip_superseded(run.next_offset);
             drop(permit);
+            let Some(local_retention) = self.local_retention else { continue };
             let is_full = |it: &Upload| {
                 it.bytes >= limits::REMOTE_SEGMENT_BYTES
                     && it.offsets().is_some_and(|it| it.end >= sealed.offsets.end)
@@ -317,7 +364,7 @@ impl Pass {
             if self.upload.as_ref().is_some_and(is_full) {
                 self.flush().await?;
             }
-            self.partition.purge_sealed(self.local_retention).await?;
+            self.partition.purge_sealed(local_retention).await?;
         }
         let result = self.step(rewriter, move |it, _| it.finish(end)).await?.result;
         self.flush().await.map(|()| result)
@@ -353,8 +400,8 @@ impl Pass {
     async fn flush(&mut self) -> Result<(), CleanError> {
         let Some(upload) = self.upload.as_mut().map(std::mem::take) else { return Ok(()) };
         self.check_term()?;
-        let is_copy = self.kind == PassKind::Seal;
-        if let Some(step) = self.partition.upload(upload, self.generation, is_copy).await? {
+        let origin = if self.kind == PassKind::Seal { Origin::Log } else { Origin::Pass };
+        if let Some(step) = self.partition.upload(upload, self.generation, origin).await? {
             self.generation = self.propose(step).await?;
         }
         Ok(())
@@ -382,7 +429,7 @@ impl Pass {
                     upload.push(*block, replaced_bytes, frontier);
                 }
                 (_, step) => {
-                    self.check_space(0)?;
+                    self.partition.check_space(0)?;
                     self.generation = self.propose(step).await?;
                 }
             }
@@ -409,17 +456,6 @@ impl Pass {
         let is_same = self.partition.leads() && self.partition.raft.summary().term == self.term;
         self.partition.ensure_open()?;
         is_same.then_some(()).ok_or(CleanError::Overtaken)
-    }
-
-    /// Fails if `bytes` don't fit on this disk, or any replica's disk has reached its reserve.
-    fn check_space(&self, bytes: u64) -> Result<(), CleanError> {
-        let (status, liveness) =
-            (self.partition.raft.status(), &self.partition.context.linearizer.liveness);
-        let left = self.partition.shared.blocks.space_left();
-        if left < bytes || liveness.disk_low(status.members.values().copied()) {
-            return Err(CleanError::NoSpace);
-        }
-        Ok(())
     }
 }
 

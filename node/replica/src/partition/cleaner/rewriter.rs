@@ -31,6 +31,8 @@ pub(super) struct Rewriter {
     pub(super) map: KeyMap,
     /// Where the blocks end that were kept or built so far, and `building` with them.
     pub(super) offset: u64,
+    /// The log's records from here on are left out.
+    pub(super) end: u64,
     /// To be proposed, in order.
     pub(super) steps: Vec<CleanStep>,
     pub(super) result: PassResult,
@@ -68,6 +70,7 @@ impl Rewriter {
             // Retention drops whole blocks, and is as exact as it is without them.
             block_bytes: BLOCK_PLAIN_BYTES.min(checkpoint_bytes),
             has_changed: false,
+            end: u64::MAX,
             uploads: policy.uploads,
             sealed,
             map,
@@ -142,7 +145,9 @@ impl Rewriter {
             let (offset, stamp) = (record.offset, Stamp::from(entry));
             let facts =
                 self.verdict(&record, RecordFacts { offset, stamp, ..RecordFacts::default() });
-            let Some(facts) = facts.filter(|_| offset >= self.offset) else { continue };
+            let Some(facts) = facts.filter(|_| (self.offset..self.end).contains(&offset)) else {
+                continue;
+            };
             let is_first = self.offset <= header.base_offset;
             let is_overfull = self.building.as_ref().is_some_and(|(it, _)| {
                 it.record_count() >= BLOCK_RECORDS_MAX || it.plain_bytes() >= 2 * WHOLE_APPEND_BYTES

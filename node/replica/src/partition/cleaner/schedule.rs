@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use node_core::partition::Sealed;
 use node_core::partition::retention::Retention;
 use node_core::topic_config::Compaction;
-use tokio::time::Instant;
 
 use super::{CleanPolicy, PassKind};
 use crate::partition::{BatchReadError, Partition, PartitionView};
@@ -18,7 +17,7 @@ impl Partition {
         kind: PassKind,
         policy: &CleanPolicy,
     ) -> Result<bool, BatchReadError> {
-        if self.cleaner.failure.lock().as_ref().is_some_and(|it| Instant::now() < it.1) {
+        if self.is_pausing() {
             return Ok(false);
         }
         let view = self.view();

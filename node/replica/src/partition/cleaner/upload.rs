@@ -29,7 +29,22 @@ pub(super) struct Upload {
     frontier: Option<Frontier>,
 }
 
+/// Where the blocks of a segment come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// The log keeps their records, and the segment is confirmed when those are purged.
+    Log,
+    /// Other blocks, which are the same.
+    Blocks,
+    /// A full pass, after which the log's records don't count.
+    Pass,
+}
+
 impl Upload {
+    pub(super) fn replacing(replaced_bytes: u64) -> Self {
+        Self { replaced_bytes, ..Self::default() }
+    }
+
     pub(super) fn push(&mut self, block: Block, replaced_bytes: u64, frontier: Option<Frontier>) {
         self.bytes += block.index.bytes();
         self.replaced_bytes += replaced_bytes;
@@ -48,7 +63,7 @@ impl Partition {
     pub async fn adopt_blocks(&self) -> Result<(), CleanError> {
         let Ok(_begun) = self.cleaner.begun.try_lock() else { return Ok(()) };
         let Some(sealed) = self.view().sealed else { return Ok(()) };
-        let start = sealed.own_end(self.context.archive.parts.cluster);
+        let start = sealed.own_end(self.context.archive.folder());
         self.copy(&sealed, start..sealed.offsets.end).await
     }
 
@@ -85,16 +100,22 @@ impl Partition {
         &self,
         Upload { blocks, replaced_bytes, frontier, .. }: Upload,
         generation: u64,
-        is_copy: bool,
+        origin: Origin,
     ) -> Result<Option<CleanStep>, CleanError> {
-        let archive = &self.context.archive;
-        let (cluster, group) = (archive.parts.cluster, self.group());
+        if blocks.is_empty() {
+            return Ok(None);
+        }
+        let backup = self.context.archive.proven().await?;
+        let (cluster, group, is_copy) = (backup.folder, self.group(), origin != Origin::Pass);
         let name = SegmentName { cluster, group, generation, random: random_u64() };
         let Some((segment, parts)) = RemoteSegment::build(name, &blocks) else { return Ok(None) };
         drop(blocks);
-        let put = archive.store().await?.put(&name.to_string(), parts, PutMode::Overwrite).await;
+        let put = backup.store.put(&name.to_string(), parts, PutMode::Overwrite).await;
         if !zoo::is(Bug::StoreBeforeUpload) {
             put?;
+            if origin != Origin::Log {
+                self.read_back(&segment).await?;
+            }
         }
         self.context.metrics.object_store.segment_bytes.inc_by(segment.data_bytes);
         Ok(Some(CleanStep::Store { segment: Box::new(segment), replaced_bytes, frontier, is_copy }))
@@ -125,7 +146,9 @@ impl Partition {
                 upload.push(block, bytes, None);
             }
         }
-        let Some(step) = self.upload(upload, sealed.generation, true).await? else { return Ok(()) };
+        let Some(step) = self.upload(upload, sealed.generation, Origin::Blocks).await? else {
+            return Ok(());
+        };
         self.yield_to_transfer()?;
         self.propose_clean(sealed.generation, step).await.map(drop)
     }

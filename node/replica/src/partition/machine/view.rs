@@ -51,6 +51,12 @@ impl PartitionView {
         self.sealed.as_ref().is_some_and(|sealed| sealed.remote.is_some())
     }
 
+    /// Whether the replicas have all records, whatever the object store has too.
+    pub fn is_local(&self) -> bool {
+        let has_tree = self.sealed.as_ref().is_some_and(|sealed| sealed.frontier.is_some());
+        !self.is_remote() || (self.sealed_end() <= self.log_start && !has_tree)
+    }
+
     /// What the replica has on its disk.
     pub fn local_bytes(&self) -> u64 {
         if self.is_remote() { self.log_bytes() } else { self.bytes_kept }

@@ -6,11 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures::TryStreamExt as _;
-use node_backup::{Backup, Entry};
+use node_backup::{Backup, Entry, decode_message, encode_message};
 use node_core::codec::Reader;
+use node_core::features::FeatureLevel;
 use node_core::ids::TopicId;
 use node_core::limits::ERASURES_OPEN_MAX;
 use node_core::partition::{
@@ -19,11 +21,14 @@ use node_core::partition::{
 use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
 use node_core::transactions::{Decision, Transaction};
-use quipu_proto::peer::v1::{Chain, RestorePlan, TopicPlan};
-use tokio::sync::{Mutex, Semaphore};
+use parking_lot::Mutex;
+use quipu_proto::peer::v1::backup_request::Step;
+use quipu_proto::peer::v1::{Chain, ErasedKey, RestorePlan, TopicPlan};
+use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use super::{StepError, StepResult, failed};
+use super::source::folder_of;
+use crate::cluster_node::backup::{StepError, StepResult, failed, refused};
 use crate::cluster_node::{ClusterNode, LocalReplica, ReplicaKind};
 use crate::partition::{PartitionMachine, marker_batch};
 use node_raft::{StateMachine as _, offline};
@@ -32,10 +37,14 @@ use node_runtime::limits;
 use node_storage::entry::{EntryKind, StoredEntry};
 use node_storage::{WriteBatch, keys, manifest};
 
-pub(super) struct Seeds {
-    /// The last plan that was read, by its name.
+pub(in crate::cluster_node::backup) struct Seeds {
+    /// The last plan that was made or read, by its name. A rehearsal may have no other copy.
     plan: Mutex<Option<(String, Arc<RestorePlan>)>>,
+    /// Held while a plan is read, so that many replicas read it once.
+    loading: tokio::sync::Mutex<()>,
     permits: Semaphore,
+    /// A replica has met a missing or damaged object since the leader has last asked.
+    has_loss: AtomicBool,
 }
 
 /// One replica that is being filled.
@@ -53,13 +62,36 @@ struct Seed<'a> {
 
 impl Default for Seeds {
     fn default() -> Self {
-        Self { plan: Mutex::default(), permits: Semaphore::new(limits::RESTORED_REPLICAS_AT_ONCE) }
+        let (plan, loading, has_loss) = Default::default();
+        Self { plan, loading, permits: Semaphore::new(limits::RESTORED_REPLICAS_AT_ONCE), has_loss }
+    }
+}
+
+impl Seeds {
+    /// For another node; empty unless this one has the plan.
+    pub(in crate::cluster_node::backup) fn encoded(&self, name: &str) -> Bytes {
+        self.known(name).map(|plan| encode_message(&*plan)).unwrap_or_default()
+    }
+
+    pub(in crate::cluster_node::backup) fn take_loss(&self) -> bool {
+        self.has_loss.swap(false, Ordering::Relaxed)
+    }
+
+    pub(super) fn keep(&self, name: &str, plan: RestorePlan) -> Arc<RestorePlan> {
+        self.plan.lock().insert((name.to_owned(), Arc::new(plan))).1.clone()
+    }
+
+    fn known(&self, name: &str) -> Option<Arc<RestorePlan>> {
+        self.plan.lock().as_ref().filter(|(known, _)| known == name).map(|(_, plan)| plan.clone())
     }
 }
 
 impl ClusterNode {
     /// Does nothing unless `replica` is a founder of a restored partition, and not stored yet.
-    pub(in crate::cluster_node) async fn seed(&self, replica: &mut LocalReplica) -> StepResult<()> {
+    pub(in crate::cluster_node) async fn seed(
+        self: &Arc<Self>,
+        replica: &mut LocalReplica,
+    ) -> StepResult<()> {
         let ReplicaKind::Partition { topic, number, config, .. } = replica.kind.clone() else {
             return Ok(());
         };
@@ -74,7 +106,8 @@ impl ClusterNode {
         }
         let _permit = self.backup.seeds.permits.acquire().await;
         let seeded = async {
-            let (plan, (source, _)) = (self.load_plan(name).await?, self.source_named(name).await?);
+            let plan = self.load_plan(name).await?;
+            let source = self.source_of(&plan, name).await?;
             let topic = plan.topics.iter().find(|it| it.new_name == topic.as_str());
             let partition = topic.and_then(|topic| topic.partitions.get(number as usize));
             let found = topic.zip(partition.and_then(|partition| partition.chain.as_ref()));
@@ -98,6 +131,10 @@ impl ClusterNode {
                 replica.founders.clear();
                 Ok(())
             }
+            Err(StepError::Refused(why)) => {
+                self.backup.seeds.has_loss.store(true, Ordering::Relaxed);
+                Err(StepError::Refused(why))
+            }
             seeded => seeded,
         }
     }
@@ -106,15 +143,33 @@ impl ClusterNode {
         self.backup.seeds.permits.available_permits() < limits::RESTORED_REPLICAS_AT_ONCE
     }
 
-    pub(super) async fn load_plan(&self, name: &str) -> StepResult<Arc<RestorePlan>> {
-        let mut known = self.backup.seeds.plan.lock().await;
-        if let Some((_, plan)) = known.as_ref().filter(|(known, _)| known == name) {
-            return Ok(plan.clone());
+    /// From memory, from its store, or from another node. Refused only if none of them has it.
+    pub(super) async fn load_plan(self: &Arc<Self>, name: &str) -> StepResult<Arc<RestorePlan>> {
+        let (seeds, (folder, id)) = (&self.backup.seeds, folder_of(name)?);
+        let _loading = seeds.loading.lock().await;
+        if let Some(plan) = seeds.known(name) {
+            return Ok(plan);
         }
-        let (source, id) = self.source_named(name).await?;
-        let plan = Arc::new(source.load_plan(id).await?);
-        *known = Some((name.to_owned(), plan.clone()));
-        Ok(plan)
+        let stored =
+            async { Backup::new(self.archive.store_of(folder).await?, folder).load_plan(id).await };
+        let mut error = match folder.0.is_nil() {
+            true => refused("the nodes were restarted, and have lost the plan; repeat the restore"),
+            false => match stored.await {
+                Ok(plan) => return Ok(seeds.keep(name, plan)),
+                Err(error) => error.into(),
+            },
+        };
+        if self.metadata().level() >= FeatureLevel::BACKUP_RECORD {
+            for (_, answer) in self.ask_all(Step::Plan(name.to_owned()), limits::CALL_WITHIN).await
+            {
+                match answer.map(|answer| answer.plan) {
+                    Ok(plan) if plan.is_empty() => {}
+                    Ok(plan) => return Ok(seeds.keep(name, decode_message(plan)?)),
+                    Err(silent) => error = silent,
+                }
+            }
+        }
+        Err(error)
     }
 }
 
@@ -231,16 +286,27 @@ impl Seed<'_> {
                 vec![marker_batch(self.config, transaction.clone(), decision, plan.at_ms)];
             Append { time, batches }.encode()
         });
-        let erasures = topic.erasures.iter().filter(|erasure| number < erasure.partitions);
-        let keys = erasures.filter_map(|it| Some((it.id, KeyDigest(*it.digest.first_chunk()?))));
-        let (keys, topic) =
-            (Vec::from_iter(keys), Uuid::from_slice(&topic.topic_id).map_err(failed)?);
-        let steps = keys
-            .chunks(ERASURES_OPEN_MAX)
-            .map(|keys| CleanStep::Erase { topic: TopicId(topic), keys: keys.to_vec() });
-        let steps = steps
-            .chain([CleanStep::Restore { keeps_keys: false }])
-            .map(|step| Clean { time, generation: 0, step }.encode());
+        let (restore, mut steps) = (CleanStep::Restore { keeps_keys: plan.keeps_keys }, Vec::new());
+        let own = Vec::from_iter(topic.erasures.iter().filter(|key| number < key.partitions));
+        steps.extend(erase_steps(&topic.topic_id, own.iter().map(|key| (key.id, *key)))?);
+        steps.push(restore.clone());
+        // Each salt is taken over by a step of its own, after which the ids count from 1 again.
+        for keys in topic.erasures_by_name.chunk_by(|one, other| one.topic_id == other.topic_id) {
+            steps.extend(erase_steps(&keys[0].topic_id, (1..).zip(keys))?);
+            steps.push(restore.clone());
+        }
+        let steps = steps.into_iter().map(|step| Clean { time, generation: 0, step }.encode());
         Ok(markers.chain(steps).collect())
     }
+}
+
+/// The steps that hide these keys, each with its erasure's id.
+fn erase_steps<'a>(
+    salt: &[u8],
+    keys: impl Iterator<Item = (u64, &'a ErasedKey)>,
+) -> StepResult<Vec<CleanStep>> {
+    let topic = TopicId(Uuid::from_slice(salt).map_err(failed)?);
+    let keys = keys.filter_map(|(id, key)| Some((id, KeyDigest(*key.digest.first_chunk()?))));
+    let step = |keys: &[_]| CleanStep::Erase { topic, keys: keys.to_vec() };
+    Ok(Vec::from_iter(keys).chunks(ERASURES_OPEN_MAX).map(step).collect())
 }

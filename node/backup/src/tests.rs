@@ -1,0 +1,1 @@
+//! Rounds, restores and collections against a store, without a cluster.

@@ -1,0 +1,204 @@
+//! The jobs that the metadata's leader runs beside the rounds: it deletes what has left the window,
+//! and scrubs the store. The metadata has each job's last success and failure, so no restart puts
+//! one off or hides its failure.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use node_backup::{Collector, Verified, through_ms};
+use node_core::features::FeatureLevel;
+use node_core::ids::ClusterId;
+use node_core::metadata::{BackupChange, BackupCommand, Job, JobState, MetadataCommand};
+use parking_lot::Mutex;
+use quipu_proto::peer::v1::Manifest;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::rounds::{MARK_TIMEOUT, Notes};
+use super::{StepResult, failed};
+use crate::cluster_node::ClusterNode;
+use node_runtime::limits;
+
+/// Of a failure's text, in characters.
+const FAILURE_MAX: usize = 2_000;
+
+/// What this node has recorded as a leader below level 10.
+#[derive(Default)]
+pub(super) struct Jobs(Mutex<BTreeMap<Job, JobState>>);
+
+impl ClusterNode {
+    pub(super) async fn run_collections(self: Arc<Self>) {
+        let (mut collector, mut tried) = (Collector::default(), None);
+        loop {
+            sleep(limits::CLEANER_INTERVAL).await;
+            // A clock that is far ahead would delete the whole window.
+            if let Some((folder, latest)) = self.due(Job::Collection, &mut tried)
+                && self.liveness.clock_is_trusted()
+            {
+                let collected = Box::pin(self.collect(&mut collector, folder, &latest)).await;
+                self.record_job(folder, Job::Collection, collected.map_err(|it| it.to_string()))
+                    .await;
+            }
+        }
+    }
+
+    /// A check only lists the objects, and is not kept waiting by a scrub, which may take days.
+    pub(super) async fn run_store_scrubs(self: Arc<Self>, job: Job) {
+        let mut tried = None;
+        loop {
+            sleep(limits::CLEANER_INTERVAL).await;
+            if let Some((folder, _)) = self.due(job, &mut tried) {
+                let deposed = async {
+                    while self.leads_metadata() && self.archive.folder() == folder {
+                        sleep(limits::CLEANER_INTERVAL).await;
+                    }
+                };
+                tokio::select! {
+                    biased;
+                    () = deposed => {}
+                    scrubbed = Box::pin(self.scrub_store(folder, job == Job::Check)) => {
+                        let scrubbed = scrubbed.map(|()| 0).map_err(|it| it.to_string());
+                        self.record_job(folder, job, scrubbed).await;
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn job_state(&self, job: Job) -> JobState {
+        let metadata = self.metadata();
+        match metadata.level() >= FeatureLevel::BACKUP_RECORD {
+            true => metadata.backup().jobs.get(&job).cloned().unwrap_or_default(),
+            false => self.backup.jobs.0.lock().get(&job).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Records a job's failure, or its success with the erasures that have left the store.
+    pub(super) async fn record_job(
+        &self,
+        folder: ClusterId,
+        job: Job,
+        result: Result<u64, String>,
+    ) {
+        let before = self.job_state(job);
+        // The texts of a failure differ each time, and rounds are many.
+        if result.is_ok() == before.failure.is_none() && (job == Job::Round || result.is_err()) {
+            return;
+        }
+        let state = match &result {
+            Ok(_) => JobState { done_ms: self.clock().now_ms(), failure: None },
+            Err(error) => {
+                tracing::warn!(job = job.name(), error, "a job of the backup has failed");
+                JobState { failure: Some(error.chars().take(FAILURE_MAX).collect()), ..before }
+            }
+        };
+        self.backup.jobs.0.lock().insert(job, state.clone());
+        let change = BackupChange::Job { job, state, erased_id_last: result.unwrap_or(0) };
+        // If this fails, the job runs again.
+        drop(self.record(folder, change).await);
+    }
+
+    /// Does nothing below level 10.
+    pub(super) async fn record(&self, folder: ClusterId, change: BackupChange) -> StepResult<()> {
+        if self.metadata().level() < FeatureLevel::BACKUP_RECORD {
+            return Ok(());
+        }
+        self.propose_expecting(MetadataCommand::Backup(BackupCommand { folder, change })).await
+    }
+
+    /// The time from one run of a job to the next.
+    pub(super) fn job_interval_ms(&self, job: Job) -> u64 {
+        let metadata = self.metadata();
+        let (window_ms, scrub_ms) =
+            (metadata.settings().backup_window_ms(), metadata.settings().scrub_interval_ms());
+        let collect_ms =
+            limits::BACKUP_COLLECT_MS_MAX.min(window_ms / limits::BACKUP_COLLECT_DIVISOR);
+        match job {
+            Job::Round => metadata.settings().backup_interval_ms(),
+            Job::Collection => collect_ms,
+            Job::Check => collect_ms.min(scrub_ms),
+            Job::Scrub => scrub_ms,
+        }
+    }
+
+    /// The latest manifest, if this node should run the job now. `tried` is its last attempt.
+    fn due(&self, job: Job, tried: &mut Option<Instant>) -> Option<(ClusterId, Arc<Manifest>)> {
+        let (folder, latest) = self.backup.rounds.latest.borrow().clone()?;
+        let (state, interval_ms) = (self.job_state(job), self.job_interval_ms(job));
+        let last_ms = if state.done_ms > 0 { state.done_ms } else { latest.since_ms };
+        let pause_ms = interval_ms.min(limits::BACKUP_JOB_RETRY_MS);
+        let is_due = (state.failure.is_some()
+            || self.clock().now_ms().abs_diff(last_ms) >= interval_ms)
+            && tried.is_none_or(|at| at.elapsed().as_millis() >= pause_ms.into())
+            && latest.since_ms > 0
+            && self.leads_metadata()
+            && self.archive.folder() == folder
+            && self.successor().is_none();
+        is_due.then(|| *tried = Some(Instant::now())).map(|()| (folder, latest))
+    }
+
+    /// Returns the last erasure whose records have left the store.
+    async fn collect(
+        &self,
+        collector: &mut Collector,
+        folder: ClusterId,
+        latest: &Manifest,
+    ) -> StepResult<u64> {
+        let (rounds, backup) = (&self.backup.rounds, self.archive.proven().await?);
+        // The newest moment that has all groups stays, however old it is.
+        let old_ms =
+            self.clock().now_ms().saturating_sub(self.metadata().settings().backup_window_ms());
+        let old_ms = through_ms(latest).unwrap_or(0).min(old_ms);
+        let first = backup.finished_by(latest.oldest..=latest.sequence, old_ms).await?;
+        let Some(first) = first.filter(|_| backup.folder == folder) else { return Ok(0) };
+        let oldest = backup.settled(&first, first.groups.iter(), latest.oldest).await?;
+        self.note_for_round(folder, |notes| notes.oldest = (oldest.sequence, first.finished_ms));
+        let mut published = rounds.latest.subscribe();
+        let published = published.wait_for(|it| {
+            it.as_ref().is_some_and(|(own, it)| *own == folder && it.oldest >= oldest.sequence)
+        });
+        let published =
+            timeout(MARK_TIMEOUT * 8, published).await.ok().and_then(|it| it.ok()?.clone());
+        let (_, latest) = published.ok_or_else(|| failed("no round has ended"))?;
+        let collected = collector.collect(&backup, &oldest, &latest).await?;
+        // An empty listing of another store proves nothing.
+        self.archive.proven().await?;
+        tracing::debug!(
+            ?collected,
+            oldest = oldest.sequence,
+            "old objects of the backup are deleted"
+        );
+        Ok(if self.has_predecessor().await { 0 } else { collected.erased_id_last })
+    }
+
+    async fn scrub_store(&self, folder: ClusterId, is_quick: bool) -> StepResult<()> {
+        let mut backup = self.with_sources(self.archive.proven().await?).await;
+        let rate = self.metadata().settings().scrub_bytes_per_second();
+        for store in backup.others.values_mut().chain([&mut backup.store]) {
+            *store = store.clone().paced(rate, limits::STORE_SCRUB_REQUEST);
+        }
+        let verified: Verified = backup.verify(is_quick, |_| {}).await?;
+        self.archive.proven().await?;
+        if let Some(first) = verified.faults.first() {
+            tracing::warn!(count = verified.faults.len(), first, "the store has lost objects");
+        }
+        let verified = Arc::new(verified);
+        // The job is done only when a manifest has what it has found.
+        while self.backup.rounds.notes.lock().scrubbed.is_some() {
+            sleep(limits::BACKUP_PAUSE_MIN).await;
+        }
+        self.note_for_round(folder, |notes| notes.scrubbed = Some(verified.clone()));
+        while Arc::strong_count(&verified) > 1 {
+            sleep(limits::BACKUP_PAUSE_MIN).await;
+        }
+        Ok(())
+    }
+
+    fn note_for_round(&self, folder: ClusterId, change: impl FnOnce(&mut Notes)) {
+        let notes = &mut *self.backup.rounds.notes.lock();
+        if notes.folder != Some(folder) {
+            *notes = Notes { folder: Some(folder), ..Notes::default() };
+        }
+        change(notes);
+        self.backup.rounds.wanted.notify_one();
+    }
+}
