@@ -63,6 +63,13 @@ groups:
         annotations:
           summary: "the backup is {{ $value | humanizeDuration }} old, and the disks keep all new records: see quipu backup status"
 
+      - alert: QuipuBackupFailing
+        expr: max(quipu_backup_failures) > 0 or max(quipu_backup_damaged) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "a job of the backup fails, or the store has lost objects: see quipu backup status"
+
       - alert: QuipuDiskSlow
         expr: histogram_quantile(0.99, rate(quipu_log_writer_sync_duration_seconds_bucket[5m])) > 0.1
         for: 10m

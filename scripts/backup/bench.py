@@ -130,7 +130,7 @@ def size(plan: Plan) -> None:
             cluster.quipu("backup", "now")
         with plan.cluster() as cluster:
             began = time.monotonic()
-            cluster.quipu("restore", "--from", store)
+            cluster.quipu("restore", "--from", store, "--quick")
             cluster.quipu("read", TOPIC, "-n", 1, "--format", "%o")
             append(cluster, 1, "--rate", 10)
             row(

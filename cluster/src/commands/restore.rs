@@ -46,11 +46,11 @@ pub(super) async fn run(global: &GlobalArgs, args: RestoreArgs) -> anyhow::Resul
         [topic] if !request.topic.is_empty() => (format!("topic {topic}"), String::new()),
         topics => ("the cluster".to_owned(), format!("topics: {}, ", topics.len())),
     };
-    let verb = match dry_run {
-        _ if is_repeat && told.is_empty() => "nothing changes: this has restored",
-        true => "nothing changes: this would restore",
-        false => "restored",
-    };
+    if is_repeat && told.is_empty() {
+        note("this restore was finished before; nothing has changed");
+    }
+    let verb =
+        if dry_run && !is_repeat { "nothing has changed; this would restore" } else { "restored" };
     print_line(&format!(
         "{verb} {what} as of {}; {count}partitions: {partitions}, groups: {groups}",
         Moment(at_ms)

@@ -1,1 +1,212 @@
-//! Rounds, restores and collections against a store, without a cluster.
+//! Rounds, restores and collections against a directory, without a cluster.
+
+mod cluster;
+
+use quipu_proto::v1::{BackupGap, RestoreOptions, RestoreRequest};
+
+use self::cluster::Cluster;
+use crate::{Collector, has_news, is_damaged, is_in_gap, public_gaps};
+
+fn request(topic: &str, at_ms: Option<u64>) -> RestoreRequest {
+    RestoreRequest { topic: topic.to_owned(), at_ms, ..RestoreRequest::default() }
+}
+
+fn without(topic: &str) -> RestoreOptions {
+    RestoreOptions { without: vec![topic.to_owned()], ..RestoreOptions::default() }
+}
+
+/// The topics `orders` and `scratch`, with an entry in each of three rounds.
+async fn with_two_topics() -> Cluster {
+    let mut cluster = Cluster::start().await;
+    ["orders", "scratch"].into_iter().for_each(|topic| cluster.create(topic));
+    for _ in 0..3 {
+        ["orders", "scratch"].into_iter().for_each(|topic| cluster.append(topic));
+        cluster.round().await;
+    }
+    cluster
+}
+
+/// Asserts that exactly the moments outside the gaps can be restored.
+async fn assert_offers_are_exact(cluster: &Cluster, gaps: &[BackupGap]) {
+    for at_ms in cluster.latest.since_ms..=cluster.latest.through_ms {
+        let is_offered = !gaps.iter().any(|gap| crate::round::covers(gap, at_ms));
+        let planned =
+            cluster.backup.checked_plan(&request("", Some(at_ms)), &Default::default()).await;
+        assert_eq!(planned.is_ok(), is_offered, "at {at_ms}, with {gaps:?}: {:?}", planned.err());
+    }
+}
+
+#[tokio::test]
+async fn a_restore_has_the_topics_and_entries_of_its_moment() {
+    let mut cluster = Cluster::start().await;
+    cluster.create("orders");
+    cluster.append("orders");
+    let at_ms = cluster.tick();
+    cluster.append("orders");
+    cluster.create("later");
+    cluster.round().await;
+    let plan = cluster.backup.plan(&request("", Some(at_ms)), &Default::default()).await.unwrap();
+    assert_eq!(Vec::from_iter(plan.topics.iter().map(|it| &*it.topic)), ["orders"]);
+    assert_eq!(plan.topics[0].partitions[0].chain.as_ref().unwrap().end, 1);
+    assert!(plan.notes[0].contains("newer moments"), "{:?}", plan.notes);
+}
+
+#[tokio::test]
+async fn a_round_that_only_has_its_own_record_is_no_news() {
+    let mut cluster = with_two_topics().await;
+    let (latest, next) = (cluster.latest.clone(), cluster.round().await);
+    assert!(!has_news(&next, &latest, 1));
+    cluster.append("orders");
+    assert!(has_news(&cluster.round().await, &next, 1));
+}
+
+#[tokio::test]
+async fn a_chain_that_begins_again_leaves_a_gap_with_its_cause() {
+    let mut cluster = with_two_topics().await;
+    cluster.append("orders");
+    cluster.purge("orders");
+    assert!(!is_in_gap(&cluster.round().await));
+    cluster.round().await;
+    let gaps = public_gaps(&cluster.round().await.gaps);
+    assert_eq!(
+        Vec::from_iter(gaps.iter().map(|it| (&*it.topic, &*it.cause))),
+        [("orders", "purged")]
+    );
+    assert_eq!(cluster.backup.verify(false, |_| {}).await.unwrap().gaps, gaps);
+    assert_offers_are_exact(&cluster, &gaps).await;
+}
+
+#[tokio::test]
+async fn a_topic_that_is_deleted_before_its_upload_is_a_gap_and_its_restore_says_so() {
+    let mut cluster = with_two_topics().await;
+    let through_ms = cluster.latest.through_ms;
+    cluster.append("orders");
+    let deleted_ms = cluster.delete("orders");
+    let gaps = public_gaps(&cluster.round().await.gaps);
+    assert_eq!((gaps[0].after_ms, gaps[0].before_ms), (through_ms, Some(deleted_ms)));
+    let plan = cluster.backup.plan(&request("orders", None), &Default::default()).await.unwrap();
+    assert!(plan.notes[0].contains("has it through"), "{:?}", plan.notes);
+}
+
+#[tokio::test]
+async fn a_topic_that_holds_the_moment_back_is_named_and_can_be_left_out() {
+    let mut cluster = with_two_topics().await;
+    cluster.stall("scratch");
+    cluster.append("orders");
+    let started_ms = cluster.round().await.started_ms;
+    let plan = cluster.backup.plan(&request("", None), &Default::default()).await.unwrap();
+    assert!(plan.at_ms < started_ms && plan.notes[0].contains("not for scratch"), "{plan:?}");
+    let plan = cluster.backup.plan(&request("", None), &without("scratch")).await.unwrap();
+    assert_eq!((plan.at_ms, plan.topics.len()), (started_ms, 1));
+    let newer = cluster.backup.verify(true, |_| {}).await.unwrap().newer;
+    assert_eq!(Vec::from_iter(newer), [("orders".to_owned(), started_ms)]);
+}
+
+#[tokio::test]
+async fn a_lost_object_is_named_with_the_newest_whole_moment_and_the_other_topics() {
+    let mut cluster = with_two_topics().await;
+    let whole_ms = cluster.latest.through_ms;
+    cluster.append("scratch");
+    cluster.round().await;
+    let object = cluster.lose_last_chunk("scratch").await;
+    let refusal = cluster.backup.checked_plan(&request("", None), &Default::default()).await;
+    let refusal = refusal.unwrap_err().to_string();
+    for part in [&object, &format!("--at {}", crate::Moment(whole_ms)), "--without scratch"] {
+        assert!(refusal.contains(part), "{part}: {refusal}");
+    }
+    cluster.backup.checked_plan(&request("", None), &without("scratch")).await.unwrap();
+    assert_offers_are_exact(&cluster, &cluster.backup.verify(true, |_| {}).await.unwrap().gaps)
+        .await;
+}
+
+#[tokio::test]
+async fn a_scrub_opens_a_gap_and_the_next_base_ends_it() {
+    let mut cluster = with_two_topics().await;
+    cluster.lose_last_chunk("orders").await;
+    cluster.scrubbed = Some(cluster.backup.verify(true, |_| {}).await.unwrap());
+    let damaged = cluster.round().await;
+    assert!(is_in_gap(&damaged) && damaged.groups.iter().any(is_damaged));
+    cluster.rebase("orders");
+    assert!(is_in_gap(&cluster.round().await));
+    let repaired = cluster.round().await;
+    assert!(!is_in_gap(&repaired) && !repaired.groups.iter().any(is_damaged));
+    assert_offers_are_exact(&cluster, &public_gaps(&repaired.gaps)).await;
+}
+
+#[tokio::test]
+async fn the_loss_of_any_old_manifest_leaves_the_newest_moment() {
+    for sequence in 1..5 {
+        let cluster = with_two_topics().await;
+        cluster.lose(&crate::manifest_name(sequence)).await;
+        cluster.backup.checked_plan(&request("", None), &Default::default()).await.unwrap();
+        assert_eq!(cluster.backup.verify(true, |_| {}).await.unwrap().faults.len(), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_newest_manifest_is_refused_with_the_moment_before_it() {
+    let mut cluster = with_two_topics().await;
+    let before_ms = cluster.latest.through_ms;
+    let name = cluster.backup.name(&crate::manifest_name(cluster.round().await.sequence));
+    cluster
+        .backup
+        .store
+        .put(&name, vec!["cut".into()], node_objects::PutMode::Overwrite)
+        .await
+        .unwrap();
+    let refusal = cluster.backup.plan(&request("", None), &Default::default()).await.unwrap_err();
+    assert!(
+        refusal.to_string().ends_with(&format!("--at {}", crate::Moment(before_ms))),
+        "{refusal}"
+    );
+    cluster.backup.plan(&request("", Some(before_ms)), &Default::default()).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_erasure_reaches_earlier_topics_of_its_name_but_no_later_one() {
+    let mut cluster = with_two_topics().await;
+    let first_ms = cluster.tick();
+    cluster.round().await;
+    cluster.delete("orders");
+    cluster.create("orders");
+    let second_ms = cluster.tick();
+    cluster.erase("orders");
+    cluster.round().await;
+    cluster.delete("orders");
+    cluster.create("orders");
+    let third_ms = cluster.tick();
+    cluster.round().await;
+    for (topic, at_ms, own, by_name) in [
+        ("orders", first_ms, 0, 1),
+        ("orders", second_ms, 1, 0),
+        ("orders", third_ms, 0, 0),
+        ("scratch", first_ms, 0, 0),
+    ] {
+        let plan = cluster.backup.plan(&request(topic, Some(at_ms)), &Default::default()).await;
+        let planned = plan.unwrap().topics.remove(0);
+        assert_eq!(
+            (planned.erasures.len(), planned.erasures_by_name.len()),
+            (own, by_name),
+            "{at_ms}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_erasure_has_left_the_store_only_when_no_kept_object_is_older() {
+    let mut cluster = with_two_topics().await;
+    cluster.erase("orders");
+    cluster.round().await;
+    cluster.complete_erasures();
+    let mut collector = Collector::default();
+    let oldest = cluster.round().await;
+    let collected = collector.collect(&cluster.backup, &oldest, &oldest).await.unwrap();
+    assert_eq!(collected.erased_id_last, 0);
+    cluster.rebase_all();
+    cluster.round().await;
+    let oldest = cluster.round().await;
+    let leftover = cluster.leave_unfinished_upload();
+    let collected = collector.collect(&cluster.backup, &oldest, &oldest).await.unwrap();
+    assert_eq!(collected.erased_id_last, 1);
+    assert!(!leftover.exists());
+}

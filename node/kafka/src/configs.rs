@@ -119,8 +119,9 @@ pub(super) async fn replace(
         let (kind, name) = (resource.resource_type, resource.resource_name);
         let parsed = is_once.and_then(|()| owner(kind, &name)).map(|owner| {
             let is_named = |name: &str| resource.configs.iter().any(|config| *config.name == *name);
-            let others =
-                definitions(&owner).into_iter().filter(|definition| !is_named(definition.name));
+            // A tool that knows nothing of the backup must not end it.
+            let is_reset = |name| !is_named(name) && name != "object.store.url";
+            let others = definitions(&owner).into_iter().filter(|it| is_reset(it.name));
             let named =
                 resource.configs.iter().map(|config| set(&config.name, config.value.as_deref()));
             let edits: Vec<Edit> =

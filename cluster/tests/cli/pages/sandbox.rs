@@ -38,10 +38,12 @@ impl Sandbox {
              case \"$1 $2\" in\n\
              'cluster up') {acting} exec -a quipu {quipu} \"$@\" --base-port {port} ;;\n\
              'demo ') [ -s demo.txt ] || {quipu} demo --seconds 3 >demo.txt; cat demo.txt ;;\n\
+             '--dir drill') exec -a quipu {quipu} \"${{@/#9700/{second}}}\" ;;\n\
              *) exec -a quipu {quipu} \"$@\" ;;\n\
              esac\n",
             quipu = env!("CARGO_BIN_EXE_quipu"),
             port = sandbox.base_port,
+            second = free_ports(),
         );
         write_program(&commands.join("quipu"), &script);
         let new = format!("#!/bin/sh\nexec '{}' \"$@\"\n", built("quipud").display());

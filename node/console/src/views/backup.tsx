@@ -11,12 +11,22 @@ interface TopicStorage {
   remote_bytes: number;
 }
 
+interface Gap {
+  topic: string;
+  after_ms: number;
+  before_ms: number | null;
+  cause: string;
+}
+
 interface Status {
   store: string;
   now_ms: number;
   since_ms: number | null;
   through_ms: number | null;
   problems: string[];
+  gaps: Gap[];
+  failures: { job: string; error: string }[];
+  warnings: string[];
   topics: TopicStorage[];
   deleted: { topic: string }[];
 }
@@ -49,7 +59,16 @@ export function Backup() {
   );
 }
 
-function Details({ store, now_ms, since_ms, through_ms, problems, topics, deleted }: Status) {
+function describe({ topic, after_ms, before_ms, cause }: Gap) {
+  const start = after_ms ? `from ${new Date(after_ms).toLocaleString()}` : "from the start";
+  const end = before_ms === null ? "" : ` to ${new Date(before_ms).toLocaleString()}`;
+  return `Gap in ${topic || "all topics"}, ${start}${end}: ${cause}`;
+}
+
+function Details(status: Status) {
+  const { store, now_ms, since_ms, through_ms, gaps, topics, deleted } = status;
+  const failures = status.failures.map(({ job, error }) => `The ${job} fails: ${error}`);
+  const problems = [...status.problems, ...failures];
   const size = (topic: TopicStorage) => Math.max(topic.local_bytes, topic.remote_bytes);
   const largest = [...topics].sort((a, b) => size(b) - size(a)).slice(0, TOPICS_MAX);
   const names = deleted.slice(-TOPICS_MAX).map(({ topic }) => topic);
@@ -58,14 +77,17 @@ function Details({ store, now_ms, since_ms, through_ms, problems, topics, delete
       <p>
         <b class={problems.length || through_ms === null ? "warning" : "good"}>
           {through_ms === null
-            ? "The first backup is not complete."
+            ? "Nothing can be restored."
             : `The backup is ${duration(Math.max(0, now_ms - through_ms))} old.`}
         </b>{" "}
         {since_ms !== null && `A restore can go back to ${new Date(since_ms).toLocaleString()}. `}
         The store is <code>{store}</code>.
       </p>
-      {problems.map((problem) => (
+      {[...problems, ...status.warnings].map((problem) => (
         <p class="warning">{problem}</p>
+      ))}
+      {gaps.slice(-TOPICS_MAX).map((gap) => (
+        <p class="dim">{describe(gap)}</p>
       ))}
       <Table rows={largest} columns={COLUMNS} />
       {topics.length > TOPICS_MAX && (

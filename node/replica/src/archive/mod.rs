@@ -159,8 +159,8 @@ impl Archive {
                 format!("it lacks the object {MARKER}; is it mounted, and the same for all nodes?")
             }
             _ => format!(
-                "it lacks round {sequence} of this backup; mount it or put its objects back, or if \
-                 they are lost, run `quipu backup enable --anew STORE`"
+                "it lacks round {sequence} of this backup; is it mounted? If its objects are lost, \
+                 run `quipu backup enable --anew STORE`"
             ),
         });
         *self.failure.lock() = Some((Instant::now(), error.clone()));

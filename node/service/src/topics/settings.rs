@@ -161,7 +161,10 @@ pub(super) fn is_dropped(edit: &Edit) -> bool {
 
 /// Whoever decides where records, logins or the nodes' credentials go gets all of them.
 fn allow_destinations(ctx: &RequestContext, edits: &[Edit]) -> ApiResult<()> {
-    if edits.iter().any(|edit| node_core::settings::is_destination(&edit.name)) {
+    let known = ctx.cluster_node()?.metadata().settings().overrides(&Scope::Cluster);
+    // Kafka's AlterConfigs names every setting.
+    let changes = |edit: &Edit| !edit.value.is_empty() || known.get(&edit.name).is_some();
+    if edits.iter().any(|edit| node_core::settings::is_destination(&edit.name) && changes(edit)) {
         ctx.allow(Operation::Alter, Resource::CLUSTER)?;
         ctx.allow(Operation::ClusterAction, Resource::CLUSTER)?;
     }

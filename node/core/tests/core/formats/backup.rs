@@ -28,8 +28,12 @@ fn a_remote_segment_and_a_restore_have_their_golden_bytes() {
     let keys = vec![(1, KeyDigest::of(topic_id(), b"ada"))];
     let clean = |step| Clean { time: TIME, generation: 0, step };
     is_golden("clean-store", &clean(store.clone()).encode());
-    is_golden("clean-restore", &clean(CleanStep::Restore).encode());
-    let steps = [store.clone(), CleanStep::Erase { topic: topic_id(), keys }, CleanStep::Restore];
+    is_golden("clean-restore", &clean(CleanStep::Restore { keeps_keys: false }).encode());
+    let steps = [
+        store.clone(),
+        CleanStep::Erase { topic: topic_id(), keys },
+        CleanStep::Restore { keeps_keys: false },
+    ];
     for (index, step) in (2..).zip(steps) {
         assert!(state.apply_clean(at(index), &clean(step)).1);
     }

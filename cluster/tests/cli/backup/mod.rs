@@ -1,5 +1,8 @@
 //! The tier, restores and recovery of real nodes, with a directory as the object store.
 
+mod restores;
+mod store;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -18,6 +21,10 @@ fn with_store(folder: &Path, nodes: u16) -> (LocalCluster, PathBuf) {
     local.succeed(&["backup", "enable", store.to_str().unwrap()], "");
     local.succeed(&["cluster", "set", "backup.interval.ms=200"], "");
     (local, store)
+}
+
+fn health(local: &LocalCluster) -> String {
+    String::from_utf8(local.run(&["cluster", "health"], "").stdout).unwrap()
 }
 
 /// Returns when the nodes have none of the topic's records.
@@ -111,8 +118,7 @@ fn without_its_store_a_node_appends_and_a_consumer_keeps_its_position() {
 
     local.succeed(&["append", "orders"], "c\n");
     let consumer = local.spawn(&words("consume orders --group billing -n 3 -f %s,"));
-    let health = || String::from_utf8(local.run(&["cluster", "health"], "").stdout).unwrap();
-    until(|| health().contains("store_failing"));
+    until(|| health(&local).contains("store_failing"));
     assert!(local.fail(&words("backup now --within 1s"), "").contains("is it mounted"));
     fs::rename(&away, &store).unwrap();
     assert_eq!(consumer.wait_with_output().unwrap().stdout, b"a,b,c,");
@@ -152,8 +158,7 @@ fn a_missing_segment_is_reported_by_health_and_by_a_quick_verification() {
     fs::remove_file(search(&store, "MARKED").into_iter().find(is_segment).unwrap()).unwrap();
     local.fail(&["backup", "verify", "--quick"], "");
     let mut reader = local.spawn(&["read", "orders"]);
-    let health = || String::from_utf8(local.run(&["cluster", "health"], "").stdout).unwrap();
-    until(|| health().contains("store_damaged"));
+    until(|| health(&local).contains("store_damaged"));
     drop(reader.kill());
     assert_eq!(reader.wait_with_output().unwrap().stdout, b"");
 }

@@ -1,0 +1,127 @@
+//! Rehearsals, take-overs, repeated restores, and erasures across them.
+
+use std::fs;
+use std::path::Path;
+
+use super::{health, tier, with_store};
+use crate::integrity::{search, until};
+use crate::local::{LocalCluster, words};
+
+/// Returns the moment through which the backup has everything.
+fn back_up(local: &LocalCluster) -> String {
+    local.succeed(&["backup", "now"], "").trim().rsplit(' ').next().unwrap().to_owned()
+}
+
+fn restore(local: &LocalCluster, store: &Path, flags: &str) -> String {
+    let output = local.run(&words(&format!("restore --from {}{flags}", store.display())), "");
+    String::from_utf8([output.stderr, output.stdout].concat()).unwrap()
+}
+
+#[test]
+fn a_rehearsal_leaves_its_source_alone_and_a_take_over_fences_it() {
+    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let (old, store) = with_store(folders[0].path(), 1);
+    old.succeed(&words("topic create orders --set keys=indexed"), "");
+    old.succeed(&words("append orders --key ada"), "MARKED\n");
+    tier(&old, "orders");
+    old.succeed(&["cluster", "down"], "");
+    let objects = search(&store, "");
+
+    let rehearsal = LocalCluster::start(folders[1].path());
+    assert!(restore(&rehearsal, &store, " --dry-run").contains("would restore"));
+    assert!(restore(&rehearsal, &store, " --rehearse").contains("restored the cluster"));
+    assert_eq!(search(&store, ""), objects);
+    assert!(!search(folders[1].path(), "MARKED").is_empty());
+    old.succeed(&["cluster", "up"], "");
+    old.succeed(&words("append orders --key ada --expect-version 1"), "second\n");
+    back_up(&old);
+    old.succeed(&["cluster", "down"], "");
+
+    let new = LocalCluster::start(folders[2].path());
+    assert!(restore(&new, &store, "").contains("takes over"));
+    new.succeed(&words("append orders --key ada --expect-version 2"), "third\n");
+    old.succeed(&["cluster", "up"], "");
+    let append = words("append orders --key ada --expect-version 2");
+    assert!(old.fail(&append, "other\n").contains("has taken over"));
+    until(|| health(&old).contains("taken_over"));
+    old.succeed(&["backup", "enable", "--anew"], "");
+    old.succeed(&append, "other\n");
+}
+
+#[test]
+fn a_repeat_changes_nothing_and_the_first_run_names_users_that_come_back() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (old, store) = with_store(folders[0].path(), 1);
+    old.succeed(&words("user add intruder --no-password"), "");
+    ["orders", "people"].iter().for_each(|it| drop(old.succeed(&["topic", "create", it], "")));
+    old.succeed(&["append", "orders"], "a\nb\n");
+    old.succeed(&words("consume orders --group billing -n 2"), "");
+    let at = format!(" --at {}", back_up(&old));
+    old.succeed(&words("user rm intruder"), "");
+    back_up(&old);
+    drop(old);
+
+    let new = LocalCluster::start(folders[1].path());
+    assert!(restore(&new, &store, &at).contains("come back: intruder"));
+    new.succeed(&words("group seek billing --topic orders --to 1"), "");
+    new.succeed(&words("topic rm people --yes"), "");
+    assert!(restore(&new, &store, &at).contains("nothing has changed"));
+    assert!(!new.succeed(&["topic", "ls"], "").contains("people"));
+    assert_eq!(new.succeed(&words("consume orders --group billing -n 1 -f %s"), ""), "b");
+}
+
+#[test]
+fn an_erasure_reaches_copies_earlier_topics_and_the_backup_before_a_take_over() {
+    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let (old, store) = with_store(folders[0].path(), 1);
+    old.succeed(&["topic", "create", "people"], "");
+    old.succeed(&["append", "people", "-K", ":"], "ada:MARKED\nbob:1\n");
+    back_up(&old);
+    let first = fs::read_dir(&store).unwrap().map(|it| it.unwrap().file_name());
+    let first = first.filter_map(|it| it.into_string().ok()).find(|it| it.len() == 36).unwrap();
+    drop(old);
+
+    let new = LocalCluster::start(folders[1].path());
+    restore(&new, &store, "");
+    let moment = back_up(&new);
+    new.succeed(&words("restore --topic people --as copy"), "");
+    new.succeed(&words("topic rm people --yes"), "");
+    new.succeed(&["topic", "create", "people"], "");
+    new.succeed(&words("erase people --key ada --yes --now --within 60"), "");
+    new.succeed(&["restore", "--topic", "people", "--as", "earlier", "--at", &moment], "");
+    for topic in ["copy", "earlier"] {
+        assert_eq!(new.succeed(&["read", topic, "-f", "%s,"], ""), "1,");
+    }
+    until(|| search(folders[1].path(), "MARKED").is_empty());
+    assert!(new.succeed(&["erasures"], "").contains(&format!("earlier backup {first}")));
+
+    let third = LocalCluster::start(folders[2].path());
+    restore(&third, &store, &format!(" --rehearse --cluster {first}"));
+    assert_eq!(third.succeed(&words("read people -f %s,"), ""), "1,");
+}
+
+#[test]
+fn a_restore_with_a_lost_object_changes_nothing_and_offers_the_other_topics() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (old, store) = with_store(folders[0].path(), 1);
+    ["orders", "scratch"].iter().for_each(|it| drop(old.succeed(&["topic", "create", it], "")));
+    old.succeed(&["append", "orders"], "a\n");
+    old.succeed(&["append", "scratch"], "MARKED\n");
+    tier(&old, "scratch");
+    back_up(&old);
+    drop(old);
+    let is_segment = |path: &std::path::PathBuf| path.iter().any(|part| part == "segments");
+    let segment = search(&store, "MARKED").into_iter().find(is_segment).unwrap();
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[0] ^= 1;
+    fs::write(&segment, bytes).unwrap();
+
+    let new = LocalCluster::start(folders[1].path());
+    let refusal = restore(&new, &store, "");
+    let name = segment.file_name().unwrap().to_str().unwrap();
+    assert!(refusal.contains(name) && refusal.contains("--without scratch"), "{refusal}");
+    assert!(new.succeed(&["backup", "status"], "").contains("has no backup"));
+    // Without the check, the download meets the damage.
+    assert!(restore(&new, &store, " --rehearse --quick").contains("nothing is restored"));
+    assert!(restore(&new, &store, " --without scratch").contains("topics: 1"));
+}

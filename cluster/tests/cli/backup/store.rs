@@ -1,0 +1,104 @@
+//! A store that is swapped, emptied or lost, or that loses single objects.
+
+use std::fs;
+
+use super::{health, tier, with_store};
+use crate::integrity::{search, until};
+use crate::local::{LocalCluster, words};
+
+fn values(local: &LocalCluster, topic: &str) -> String {
+    local.succeed(&["read", topic, "-f", "%s,"], "")
+}
+
+#[test]
+fn nothing_goes_into_the_mount_point_of_a_store_that_is_unmounted() {
+    let folder = tempfile::tempdir().unwrap();
+    let ((local, store), share) = (with_store(folder.path(), 1), folder.path().join("share"));
+    local.succeed(&["topic", "create", "orders"], "");
+    local.succeed(&["append", "orders"], "a\n");
+    tier(&local, "orders");
+    fs::rename(&store, &share).unwrap();
+    fs::create_dir(&store).unwrap();
+    local.succeed(&["append", "orders"], "MARKED\n");
+    until(|| health(&local).contains("backup_failing"));
+    assert!(local.succeed(&["backup", "status"], "").contains("restorable: nothing"));
+    assert!(local.fail(&words("backup now --within 1s"), "").contains("lacks round"));
+    assert_eq!(search(&store, "MARKED").len(), 0);
+    fs::remove_dir_all(&store).unwrap();
+    fs::rename(&share, &store).unwrap();
+    tier(&local, "orders");
+    assert_eq!(values(&local, "orders"), "a,MARKED,");
+    until(|| !health(&local).contains("_failing"));
+}
+
+#[test]
+fn a_failure_and_the_age_outlast_a_restart_and_a_new_backup_ends_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let ((local, store), second) = (with_store(folder.path(), 1), folder.path().join("second"));
+    local.succeed(&words("topic create orders --set checkpoint.ms=1s"), "");
+    local.succeed(&["append", "orders"], "MARKED\n");
+    until(|| search(&store, "MARKED").iter().any(|it| it.iter().any(|part| part == "segments")));
+    fs::rename(&store, folder.path().join("lost")).unwrap();
+    until(|| health(&local).contains("backup_failing"));
+    local.succeed(&["cluster", "down"], "");
+    local.succeed(&["cluster", "up"], "");
+    assert!(health(&local).contains("backup_failing"));
+    let second = second.to_str().unwrap();
+    assert!(local.fail(&["backup", "enable", second], "").contains("--anew"));
+    local.succeed(&["backup", "enable", second, "--anew"], "");
+    local.succeed(&["backup", "now"], "");
+    local.succeed(&["backup", "verify"], "");
+    local.succeed(&words("restore --topic orders --as copy"), "");
+    assert_eq!(values(&local, "copy"), "MARKED,");
+    assert!(!health(&local).contains("_failing"));
+}
+
+#[test]
+fn a_scrub_has_lost_objects_uploaded_again_and_names_the_gap() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, store) = with_store(folder.path(), 1);
+    local.succeed(&words("topic create orders --set checkpoint.ms=1s --set keys=indexed"), "");
+    local.succeed(&words("append orders --key ada"), "MARKED\n");
+    until(|| search(&store, "MARKED").iter().any(|it| it.iter().any(|part| part == "segments")));
+    local.succeed(&["backup", "now"], "");
+    search(&store, "MARKED").into_iter().for_each(|object| fs::remove_file(object).unwrap());
+    local.succeed(&words("cluster set scrub.interval.ms=1000"), "");
+    until(|| local.succeed(&["backup", "status"], "").contains("gap: orders"));
+    local.succeed(&["backup", "now"], "");
+    local.succeed(&words("restore --topic orders --as copy"), "");
+    assert_eq!(local.succeed(&words("read copy --key ada -f %s,"), ""), "MARKED,");
+}
+
+#[test]
+fn without_the_tier_all_records_come_home_and_the_store_can_go() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, store) = with_store(folder.path(), 3);
+    local.succeed(&words("topic create people --set keys=indexed"), "");
+    local.succeed(&["append", "people", "-K", ":"], "ada:1\nbob:2\n");
+    tier(&local, "people");
+    local.succeed(&words("restore --topic people --as copy --set remote.storage.enable=false"), "");
+    assert!(local.fail(&["backup", "disable"], "").contains("people is tiered"));
+    local.succeed(&words("topic set people remote.storage.enable=false"), "");
+    until(|| local.run(&["backup", "disable"], "").status.success());
+    fs::remove_dir_all(&store).unwrap();
+    local.succeed(&["cluster", "down"], "");
+    local.succeed(&["cluster", "up"], "");
+    local.succeed(&words("erase people --key ada --yes --now --within 60"), "");
+    for topic in ["people", "copy"] {
+        assert_eq!(local.succeed(&["read", topic, "--key", "bob", "-f", "%s,"], ""), "2,");
+        assert_eq!(values(&local, topic), "2,");
+    }
+    assert!(!store.exists());
+}
+
+#[test]
+fn a_deletion_and_an_erasure_say_that_the_backup_lacks_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, store) = with_store(folder.path(), 1);
+    local.succeed(&["topic", "create", "people"], "");
+    local.succeed(&["backup", "now"], "");
+    fs::rename(&store, folder.path().join("away")).unwrap();
+    let said = |command| String::from_utf8(local.run(&words(command), "").stderr).unwrap();
+    assert!(said("erase people --key ada --yes").contains("the backup lacks this erasure"));
+    assert!(said("topic rm people --yes").contains("the backup may lack"));
+}
