@@ -45,7 +45,7 @@ fn a_remote_segment_and_a_restore_have_their_golden_bytes() {
 
 #[test]
 fn a_recovery_has_its_golden_bytes_and_leaves_one_replica_of_each_group() {
-    let version = NodeVersion::announced("0.4.0", node_core::features::SUPPORTED).unwrap();
+    let version = NodeVersion::new("0.4.0+levels.1-9").unwrap();
     let survivor = NodeSpec { version, ..node() };
     let lost = NodeSpec {
         uuid: NodeUuid(Uuid::from_u128(2)),
