@@ -27,11 +27,27 @@ impl Client {
     /// As [`Client::fetch`]. A malformed record is reported by [`FetchedBatches::records`].
     pub async fn fetch_batches(
         &self,
+        topic_partition: (&str, u32),
+        offset: u64,
+        options: FetchOptions,
+    ) -> Result<FetchedBatches, ReadError> {
+        self.fetch_batches_of("", topic_partition, offset, options).await
+    }
+
+    /// Like [`Client::fetch_batches`], but returns only records of the topic with this id. An empty
+    /// id matches any.
+    ///
+    /// # Errors
+    /// Also [`ReadError::OffsetOutOfRange`] if the topic was created again or restored, and would
+    /// return other records. Its [`Lineage`](crate::Lineage) says where to go on.
+    pub async fn fetch_batches_of(
+        &self,
+        topic_id: &str,
         (topic, partition): (&str, u32),
         offset: u64,
         options: FetchOptions,
     ) -> Result<FetchedBatches, ReadError> {
-        let source = TopicPartitionRef { topic, topic_id: "", partition, filter: None };
+        let source = TopicPartitionRef { topic, topic_id, partition, filter: None };
         let (target, request) = source.request(offset, &options);
         let policy = CallPolicy { may_wait: options.max_wait, ..self.fetch_policy(&options) };
         let response = self.call_fetch(&target, policy, request).await?;

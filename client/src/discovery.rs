@@ -14,6 +14,7 @@ use crate::client::Shared;
 use crate::connections::Connection;
 use crate::error::{CallError, ErrorCode, Outcome};
 use crate::hedge::{Hedged, first_response};
+use crate::lineage::Lineage;
 use crate::retry::{Attempts, Next};
 use crate::routing::{KnownNode, LeaderUpdate, Lookup, TopicMetadata};
 
@@ -147,6 +148,7 @@ impl Shared {
             .collect();
         let mut routing = self.routing();
         routing.learn_topic(&topic.topic, &topic.topic_id, &updates, Instant::now());
+        routing.learn_lineage(&topic.topic, Lineage::of(topic));
         if topic.configs.get("ids").is_some_and(|ids| ids == "unique") {
             routing.learn_unique_ids(&topic.topic);
         }

@@ -102,6 +102,7 @@ mod group_description;
 mod groups;
 mod hedge;
 mod key;
+mod lineage;
 mod options;
 mod producer;
 mod read;
@@ -144,6 +145,7 @@ pub use group::{
 pub use group_description::{GroupDescription, GroupMember, PartitionLag};
 pub use groups::{GroupOffset, Groups, GroupsPage};
 pub use key::{BackwardPage, KeyList, KeyPage, KeyVersion, ReadKeyOptions, VersionedRecord};
+pub use lineage::{Ancestor, Lineage};
 pub use options::ConnectOptions;
 pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};
 pub use quipu_batch::{Envelope, Header, ProducerIdentity, RecordView};

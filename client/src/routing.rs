@@ -14,6 +14,8 @@ use std::time::Duration;
 use quipu_event::Mapping;
 use tokio::time::Instant;
 
+use crate::lineage::Lineage;
+
 /// How long an unreachable node is not accepted as a leader.
 const AVOIDED_UNREACHABLE: Duration = Duration::from_millis(500);
 /// How long a failed node is tried last, doubling with each further failure. An unresponsive node
@@ -74,6 +76,7 @@ struct TopicRoute {
     ids_unique: bool,
     is_crc32: bool,
     mapping: Arc<Mapping>,
+    lineage: Arc<Lineage>,
     learned_at: Instant,
 }
 
@@ -213,6 +216,7 @@ impl Routing {
             ids_unique: false,
             is_crc32: false,
             mapping: Arc::default(),
+            lineage: Arc::default(),
             learned_at: now,
         });
         if known.id != id {
@@ -225,6 +229,7 @@ impl Routing {
                 ids_unique: false,
                 is_crc32: false,
                 mapping: Arc::default(),
+                lineage: Arc::default(),
                 learned_at: now,
             };
         }
@@ -272,6 +277,18 @@ impl Routing {
 
     pub(crate) fn mapping(&self, topic: &str) -> Arc<Mapping> {
         self.topics.get(topic).map(|route| route.mapping.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn learn_lineage(&mut self, topic: &str, lineage: Lineage) {
+        if let Some(route) = self.topics.get_mut(topic) {
+            route.lineage = Arc::new(lineage);
+        }
+    }
+
+    /// Returns `None` if [`Routing::topic_id`] does.
+    pub(crate) fn lineage(&self, topic: &str) -> Option<Arc<Lineage>> {
+        let lineage = self.topics.get(topic).map(|route| route.lineage.clone());
+        lineage.filter(|lineage| !lineage.topic_id.is_empty())
     }
 
     /// Removes the topic from the cache.

@@ -228,7 +228,7 @@ pub struct TopicSummary {
 pub struct Topic {
     /// The topic name.
     pub name: String,
-    /// A unique id. A topic that is deleted and recreated under the same name gets a new one.
+    /// A unique id. A topic that is recreated, restored or recovered gets a new one.
     pub topic_id: String,
     /// Number of replicas of each partition.
     pub replication_factor: u32,

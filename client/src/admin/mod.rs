@@ -22,6 +22,7 @@ use crate::calls::{CallPolicy, Target};
 use crate::client::Client;
 use crate::connections::Channel;
 use crate::error::{AdminError, CallError, Code, ErrorCode, Outcome};
+use crate::lineage::Lineage;
 
 pub use description::{
     Cluster, Features, Finding, Health, LedGroup, NewTopic, Node, NodeLevels, NodeReport,
@@ -227,6 +228,14 @@ impl Admin {
     /// # Errors
     /// [`AdminError::UnknownTopic`].
     pub async fn describe_topic(&self, topic: &str) -> Result<Topic, AdminError> {
+        Ok(self.describe_with_lineage(topic).await?.0)
+    }
+
+    /// Like [`Admin::describe_topic`], and also returns what it was restored or recovered from.
+    ///
+    /// # Errors
+    /// [`AdminError::UnknownTopic`].
+    pub async fn describe_with_lineage(&self, topic: &str) -> Result<(Topic, Lineage), AdminError> {
         let request = v1::DescribeTopicRequest { topic: topic.to_owned() };
         let response = self
             .call(Target::Any, Idempotency::Idempotent, |mut admin| {
@@ -235,7 +244,8 @@ impl Admin {
             })
             .await
             .map_err(|error| about_topic(topic, error))?;
-        self.take_topic(response.topic)
+        let lineage = response.topic.as_ref().map(Lineage::of).unwrap_or_default();
+        Ok((self.take_topic(response.topic)?, lineage))
     }
 
     /// Changes the named settings; an empty value restores the default. For a list setting, a name

@@ -30,6 +30,9 @@ pub struct ConsumerConfig {
 /// What to do when the next offset is out of range, because retention has deleted it or it never
 /// existed. A consumer that continues logs how many records it missed, and calls the
 /// [`Consumer::on_missed`](crate::Consumer::on_missed) callback.
+///
+/// The offset is also out of range if the consumer has read records that a restore has lost. The
+/// first of those then counts as the log start, and is the `high_watermark` of the error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OutOfRange {
     /// Stop the partition with an error, until [`Consumer::seek`](crate::Consumer::seek).

@@ -5,7 +5,8 @@
 //! each fetch; this file decides what a final failure means for the partition.
 //!
 //! If the topic is deleted, the fetcher waits for it to be recreated and then reads from its start,
-//! because the old offsets are meaningless in the new topic.
+//! because the old offsets are meaningless in the new topic. If it is restored instead, the fetcher
+//! goes on where it was, unless it has read records that the restore has lost.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,11 +16,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::calls::CallPolicy;
 use crate::client::Client;
-use crate::consumer::config::ConsumerConfig;
+use crate::consumer::config::{ConsumerConfig, OutOfRange};
 use crate::consumer::missed::Missed;
 use crate::consumer::position::{NextFetch, OutOfRangeStep, out_of_range};
 use crate::consumer::slot::{PrefetchLimits, Slot};
 use crate::error::{CallError, ReadError};
+use crate::lineage::Lineage;
 use crate::read::{FetchOptions, Position, TopicPartitionRef};
 
 /// Longest poll of an idle partition, unless the configured wait is longer. A long poll hides no
@@ -39,8 +41,8 @@ pub(crate) struct Fetcher {
     pub(crate) partition: u32,
     pub(crate) slot: Arc<Slot>,
     pub(crate) limits: Arc<PrefetchLimits>,
-    /// Id of the topic that the offsets belong to; `None` if not known yet.
-    pub(crate) topic_id: Option<String>,
+    /// The topic that the offsets belong to; `None` if not known yet.
+    pub(crate) lineage: Option<Arc<Lineage>>,
     /// In a consumer group, the coordinator decides where to start in a recreated topic.
     pub(crate) in_group: bool,
     /// Set while the topic is missing: since when, or when that was last reported.
@@ -92,7 +94,7 @@ impl Fetcher {
             .await;
         match fetched {
             // Older nodes don't check the topic id, so check it here.
-            Ok(_) if self.is_another_topic() => self.restart_in_new_topic(next_fetch).await,
+            Ok(_) if self.is_another_topic() => self.follow_topic(next_fetch).await,
             Ok(fetched) => {
                 self.missing = None;
                 let is_empty = fetched.next_offset == next_fetch.offset;
@@ -120,7 +122,7 @@ impl Fetcher {
     fn topic_partition(&self) -> TopicPartitionRef<'_> {
         TopicPartitionRef {
             topic: &self.topic,
-            topic_id: self.topic_id.as_deref().unwrap_or_default(),
+            topic_id: self.lineage.as_ref().map_or("", |it| &it.topic_id),
             partition: self.partition,
             filter: self.filter.as_deref(),
         }
@@ -134,7 +136,12 @@ impl Fetcher {
     ) {
         let offset = next_fetch.offset;
         match self.client.malformed_end_at(self.topic_partition(), offset, options).await {
-            Ok(Some(end)) => self.skip_to(next_fetch, end, false, Some(reason)),
+            Ok(Some(end)) => {
+                self.skip(
+                    next_fetch,
+                    Missed { malformed: Some(reason), ..self.missed(offset, end) },
+                );
+            }
             Ok(None) => self.report(next_fetch, ReadError::Corrupt { offset, reason }).await,
             // The next fetch applies the out-of-range policy.
             Err(ReadError::OffsetOutOfRange { .. }) => self.pause().await,
@@ -152,17 +159,14 @@ impl Fetcher {
         }
     }
 
-    /// Whether the topic was recreated since the offsets were obtained.
+    /// Whether the topic was recreated or restored since the offsets were obtained.
     fn is_another_topic(&mut self) -> bool {
-        let known = self.client.shared.routing().topic_id(&self.topic);
-        match (&self.topic_id, known) {
-            (Some(ours), Some(known)) => *ours != known,
-            (None, known) => {
-                self.topic_id = known;
-                false
-            }
-            (Some(_), None) => false,
+        let Some(known) = self.client.shared.routing().lineage(&self.topic) else { return false };
+        let is_another = self.lineage.as_ref().is_some_and(|ours| ours.topic_id != known.topic_id);
+        if !is_another {
+            self.lineage = Some(known);
         }
+        is_another
     }
 
     /// Handles an `offset` that a replica does not have, by checking the partition's real range.
@@ -176,7 +180,7 @@ impl Fetcher {
         // If this refresh fails, the offset lookup below fails too and reports the error.
         let _ = shared.refresh_topic(&self.topic, Instant::now(), shared.deadline()).await;
         if self.is_another_topic() {
-            return self.restart_in_new_topic(next_fetch).await;
+            return self.follow_topic(next_fetch).await;
         }
         let lookup = self.client.list_offsets(&self.topic, self.partition, Position::Latest).await;
         let ends = match lookup {
@@ -186,7 +190,7 @@ impl Fetcher {
         let start = ends.log_start_offset.max(replica_start);
         match out_of_range(self.config.out_of_range, offset, start, ends.high_watermark) {
             OutOfRangeStep::Retry => self.pause().await,
-            OutOfRangeStep::GoTo(to) => self.skip_to(next_fetch, to, false, None),
+            OutOfRangeStep::GoTo(to) => self.skip(next_fetch, self.missed(next_fetch.offset, to)),
             OutOfRangeStep::Stop => {
                 let error = ReadError::OffsetOutOfRange {
                     offset,
@@ -198,38 +202,61 @@ impl Fetcher {
         }
     }
 
-    /// Continues at the start of a recreated topic.
-    async fn restart_in_new_topic(&mut self, next_fetch: NextFetch) {
+    /// Continues in the topic that has taken the place of ours.
+    async fn follow_topic(&mut self, next_fetch: NextFetch) {
         if self.in_group {
             let shared = &self.client.shared;
             // Wait for a new assignment. Also refresh: the cached topic id may be the stale one.
             let _ = shared.refresh_topic(&self.topic, Instant::now(), shared.deadline()).await;
             return self.pause().await;
         }
-        match self.client.list_offsets(&self.topic, self.partition, Position::Earliest).await {
-            Ok(found) => {
-                self.topic_id = self.client.shared.routing().topic_id(&self.topic);
-                self.skip_to(next_fetch, found.offset, true, None);
+        let known = self.client.shared.routing().lineage(&self.topic);
+        let both = known.as_deref().zip(self.lineage.as_deref());
+        let shared_end = both.and_then(|(known, ours)| known.shared_end_with(ours, self.partition));
+        let offset = next_fetch.offset;
+        if shared_end.is_some_and(|end| offset <= end) {
+            self.lineage = known;
+            return;
+        }
+        let ends = self.client.list_offsets(&self.topic, self.partition, Position::Earliest).await;
+        let ends = match ends {
+            Ok(ends) => ends,
+            Err(error) => return self.report(next_fetch, error).await,
+        };
+        self.lineage = known;
+        let Some(shared_end) = shared_end else {
+            let missed = Missed { is_new_topic: true, ..self.missed(offset, ends.offset) };
+            return self.skip(next_fetch, missed);
+        };
+        let next_offset = match self.config.out_of_range {
+            OutOfRange::Earliest => shared_end,
+            OutOfRange::Latest => ends.high_watermark,
+            OutOfRange::Error => {
+                let error = ReadError::OffsetOutOfRange {
+                    offset,
+                    log_start_offset: ends.log_start_offset.min(shared_end),
+                    high_watermark: shared_end,
+                };
+                return self.slot.put_error(next_fetch, error, true);
             }
-            Err(error) => self.report(next_fetch, error).await,
+        };
+        let missed = self.missed(offset, next_offset);
+        self.skip(next_fetch, Missed { lost_offset_first: Some(shared_end), ..missed });
+    }
+
+    fn missed(&self, offset: u64, next_offset: u64) -> Missed {
+        Missed {
+            topic: self.topic.clone(),
+            partition: self.partition,
+            offset,
+            next_offset,
+            is_new_topic: false,
+            lost_offset_first: None,
+            malformed: None,
         }
     }
 
-    fn skip_to(
-        &self,
-        next_fetch: NextFetch,
-        next_offset: u64,
-        is_new_topic: bool,
-        malformed: Option<String>,
-    ) {
-        let missed = Missed {
-            topic: self.topic.clone(),
-            partition: self.partition,
-            offset: next_fetch.offset,
-            next_offset,
-            is_new_topic,
-            malformed,
-        };
+    fn skip(&self, next_fetch: NextFetch, missed: Missed) {
         tracing::warn!(records = missed.records(), "{missed}");
         self.slot.put_missed(next_fetch, missed);
     }

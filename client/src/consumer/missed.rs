@@ -19,25 +19,35 @@ pub struct Missed {
     pub next_offset: u64,
     /// Whether the topic was deleted and recreated, so that its offsets started again.
     pub is_new_topic: bool,
+    /// Set if the topic was restored without records that the consumer has read: those from this
+    /// offset up to `offset`. New records get their offsets.
+    pub lost_offset_first: Option<u64>,
     /// If a malformed batch was skipped, what is wrong with it.
     pub malformed: Option<String>,
 }
 
 impl Missed {
     /// Returns the number of skipped records, from `offset` to `next_offset`. It is 0 if the topic
-    /// was recreated, or if the partition ended before `offset`.
+    /// was recreated, or if the partition ended before `offset`. After a restore, it counts from
+    /// `lost_offset_first`.
     #[must_use]
     pub fn records(&self) -> u64 {
-        if self.is_new_topic { 0 } else { self.next_offset.saturating_sub(self.offset) }
+        let first = self.lost_offset_first.unwrap_or(self.offset);
+        if self.is_new_topic { 0 } else { self.next_offset.saturating_sub(first) }
     }
 }
 
 impl fmt::Display for Missed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Missed { topic, partition, offset, next_offset, is_new_topic, malformed } = self;
+        let Missed { topic, partition, offset, next_offset, is_new_topic, malformed, .. } = self;
         write!(f, "{topic}/{partition}: ")?;
         if *is_new_topic {
             return write!(f, "the topic was made again; reading goes on at offset {next_offset}");
+        }
+        if let Some(first) = self.lost_offset_first {
+            let last = offset.saturating_sub(1);
+            write!(f, "the topic was restored without offsets {first} to {last}, which were read")?;
+            return write!(f, "; reading goes on at offset {next_offset}");
         }
         if let Some(reason) = malformed {
             let last = next_offset - 1;
@@ -92,8 +102,17 @@ mod tests {
     fn the_message_reports_the_number_of_missed_records_and_the_next_offset() {
         let missed = |offset, next_offset, is_new_topic| {
             let topic = "t".to_owned();
-            Missed { topic, partition: 2, offset, next_offset, is_new_topic, malformed: None }
-                .to_string()
+            let (lost_offset_first, malformed) = (None, None);
+            Missed {
+                topic,
+                partition: 2,
+                offset,
+                next_offset,
+                is_new_topic,
+                lost_offset_first,
+                malformed,
+            }
+            .to_string()
         };
         assert_eq!(
             missed(3, 10, false),

@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::error::{ConnectError, ConsumeError, ReadError};
+use crate::lineage::Lineage;
 use crate::read::Position;
 use crate::record::{ConsumedRecord, TopicPartition};
 use fetcher::Fetcher;
@@ -215,6 +216,11 @@ impl Consumer {
         let slot = Slot::new(offset, Arc::clone(&self.ready), Arc::clone(&self.limits));
 
         let slot = Arc::new(slot);
+        let known = self.client.shared.routing().lineage(&topic_partition.topic);
+        let lineage = topic_id.map(|id| {
+            let known = known.filter(|known| known.topic_id == id);
+            known.unwrap_or_else(|| Arc::new(Lineage::new(id, Vec::new())))
+        });
         let fetcher = Fetcher {
             client: self.client.clone(),
             config: self.config.clone(),
@@ -222,7 +228,7 @@ impl Consumer {
             partition: topic_partition.partition,
             slot: Arc::clone(&slot),
             limits: Arc::clone(&self.limits),
-            topic_id,
+            lineage,
             in_group: self.in_group,
             missing: None,
             filter: self.filter.clone(),

@@ -369,6 +369,7 @@ mod tests {
             offset: 2,
             next_offset: 7,
             is_new_topic: false,
+            lost_offset_first: None,
             malformed: None,
         };
         buffer.on_missed(before, missed.clone());

@@ -127,3 +127,40 @@ async fn a_member_that_is_assigned_a_just_deleted_topic_waits_for_a_new_assignme
     assign(&cluster, 2, &[0]);
     assert_eq!(take(&mut consumer, 1).await, ["a"]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_goes_on_over_a_restore_that_has_all_it_has_read() {
+    let cluster = FakeCluster::start(1);
+    let (mut consumer, missed) = reader(&cluster, OutOfRange::Error).await;
+    cluster.restore("t", &["a", "b", "c", "d"], 2);
+    assert_eq!(values(&mut consumer, 2).await, ["c", "d"]);
+    cluster.partition(0, |partition| partition.fill(&["e"]));
+    assert_eq!(values(&mut consumer, 1).await, ["e"]);
+    assert!(missed.lock().unwrap().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_that_has_read_lost_records_is_told_and_skips_no_new_one() {
+    let cluster = FakeCluster::start(1);
+    let (mut consumer, missed) = reader(&cluster, OutOfRange::Earliest).await;
+    cluster.restore("t", &["a", "c", "d"], 1);
+    assert_eq!(values(&mut consumer, 2).await, ["c", "d"]);
+    assert_eq!(
+        Vec::from_iter(missed.lock().unwrap().iter().map(Missed::to_string)),
+        [
+            "t/0: the topic was restored without offsets 1 to 1, which were read; reading goes on at \
+          offset 1"
+        ]
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_strict_consumer_that_has_read_lost_records_stops_until_a_seek() {
+    let cluster = FakeCluster::start(1);
+    let (mut consumer, _) = reader(&cluster, OutOfRange::Error).await;
+    cluster.restore("t", &["a", "c", "d"], 1);
+    let error = consumer.next().await.unwrap().unwrap_err();
+    assert_eq!(error.code(), Code::Server(ErrorCode::OffsetOutOfRange));
+    consumer.seek("t", 0, StartAt::Offset(2)).await.unwrap();
+    assert_eq!(values(&mut consumer, 1).await, ["d"]);
+}

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use quipu_client::{Client, NewTopic, Offsets, Partition, Position, Topic};
+use quipu_client::{Ancestor, Client, NewTopic, Offsets, Partition, Position, Topic};
 use serde_json::json;
 use tokio::time::Instant;
 
 use crate::args::{CreateArgs, GlobalArgs, Setting, TopicCommand};
 use crate::commands::{confirm, connect, is_json};
-use crate::output::table::{Column, NONE, grouped, table};
+use crate::output::table::{Column, NONE, grouped, table, time};
 use crate::output::{note, print, print_json, print_line};
 
 /// Timeout for optional details, so that a leaderless partition or an unavailable group coordinator
@@ -48,8 +48,8 @@ pub(super) async fn run(global: &GlobalArgs, command: TopicCommand) -> anyhow::R
         TopicCommand::Ls => list(global).await,
         TopicCommand::Describe { topic } => {
             let client = connect(global).await?;
-            let topic = client.admin().describe_topic(&topic).await?;
-            describe(global, &client, &topic).await
+            let (topic, lineage) = client.admin().describe_with_lineage(&topic).await?;
+            describe(global, &client, &topic, &lineage.ancestors).await
         }
         TopicCommand::Set { topic, settings } => {
             let client = connect(global).await?;
@@ -60,7 +60,8 @@ pub(super) async fn run(global: &GlobalArgs, command: TopicCommand) -> anyhow::R
             if sets_keys && is_unchecked && topic.partitions.len() > 1 {
                 note(PARTITIONER_NOTE);
             }
-            describe(global, &client, &topic).await
+            let (_, lineage) = client.admin().describe_with_lineage(&topic.name).await?;
+            describe(global, &client, &topic, &lineage.ancestors).await
         }
         TopicCommand::Partitions { topic, count } => add_partitions(global, &topic, count).await,
         TopicCommand::Rm { topic, yes } => remove(global, &topic, yes).await,
@@ -153,7 +154,12 @@ async fn list(global: &GlobalArgs) -> anyhow::Result<()> {
     print(table(&columns, rows).as_bytes())
 }
 
-async fn describe(global: &GlobalArgs, client: &Client, topic: &Topic) -> anyhow::Result<()> {
+async fn describe(
+    global: &GlobalArgs,
+    client: &Client,
+    topic: &Topic,
+    ancestors: &[Ancestor],
+) -> anyhow::Result<()> {
     let until = Instant::now() + DETAILS_TIMEOUT;
     let partitions = futures::stream::iter(&topic.partitions)
         .map(|partition| async move {
@@ -166,13 +172,14 @@ async fn describe(global: &GlobalArgs, client: &Client, topic: &Topic) -> anyhow
     let (partitions, readers): (Vec<_>, _) =
         futures::join!(partitions, readers(client, &topic.name));
     if is_json(global) {
-        return print_json(&description_json(topic, &partitions, readers.as_deref()));
+        return print_json(&description_json(topic, ancestors, &partitions, readers.as_deref()));
     }
-    print(description(topic, &partitions, readers.as_deref()).as_bytes())
+    print(description(topic, ancestors, &partitions, readers.as_deref()).as_bytes())
 }
 
 fn description_json(
     topic: &Topic,
+    ancestors: &[Ancestor],
     partitions: &[(&Partition, Option<Offsets>)],
     readers: Option<&[String]>,
 ) -> serde_json::Value {
@@ -190,6 +197,9 @@ fn description_json(
             })
         })
         .collect();
+    let ancestors = Vec::from_iter(ancestors.iter().map(|it| {
+        json!({ "topic_id": it.topic_id, "as_of_ms": it.as_of_ms, "end_offsets": it.end_offsets })
+    }));
     json!({
         "topic": topic.name,
         "topic_id": topic.topic_id,
@@ -197,11 +207,13 @@ fn description_json(
         "configs": topic.configs,
         "partitions": partitions,
         "groups": readers,
+        "ancestors": ancestors,
     })
 }
 
 fn description(
     topic: &Topic,
+    ancestors: &[Ancestor],
     partitions: &[(&Partition, Option<Offsets>)],
     readers: Option<&[String]>,
 ) -> String {
@@ -209,6 +221,14 @@ fn description(
         "topic {} ({}), replication factor {}\n",
         topic.name, topic.topic_id, topic.replication_factor
     );
+    for Ancestor { topic_id, as_of_ms, end_offsets, .. } in ancestors {
+        let how = match as_of_ms {
+            Some(_) => format!("restored from {topic_id} as of {}", time(*as_of_ms)),
+            None => format!("recovered from {topic_id}"),
+        };
+        let ends = Vec::from_iter(end_offsets.iter().map(u64::to_string)).join(", ");
+        text.push_str(&format!("{how}, with its records below the offsets {ends}\n"));
+    }
     for (name, value) in &topic.configs {
         text.push_str(&format!("  {name}={value}\n"));
     }
@@ -297,17 +317,17 @@ mod tests {
             Retention works in steps: a record past its limit may stay until
             the step it belongs to is over, at most 64 MiB or 10 minutes later.
         "#]]
-        .assert_eq(&description(&topic, &partitions, Some(&readers)));
-        assert!(description(&topic, &partitions, Some(&[])).contains("read it: none\n"));
-        assert!(description(&topic, &partitions, None).contains("read it: not known"));
+        .assert_eq(&description(&topic, &[], &partitions, Some(&readers)));
+        assert!(description(&topic, &[], &partitions, Some(&[])).contains("read it: none\n"));
+        assert!(description(&topic, &[], &partitions, None).contains("read it: not known"));
         let configs = [("cleanup.policy".to_owned(), "compact".to_owned())].into();
         let compacted = Topic { configs, ..topic.clone() };
-        let described = description(&compacted, &[], None);
+        let described = description(&compacted, &[], &[], None);
         assert!(
             described.ends_with("record of each key, whatever its retention.\n"),
             "{described}"
         );
         let hidden = Topic { configs: BTreeMap::new(), ..topic.clone() };
-        assert!(description(&hidden, &[], None).ends_with("describe-configs.\n"));
+        assert!(description(&hidden, &[], &[], None).ends_with("describe-configs.\n"));
     }
 }

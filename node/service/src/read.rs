@@ -115,6 +115,8 @@ pub struct Source {
     cluster_node: Arc<ClusterNode>,
     partition: Arc<Partition>,
     name: TopicPartition,
+    /// Up to where the partition has the records of the topic that the caller has named.
+    shared_end: u64,
 }
 
 impl Source {
@@ -135,7 +137,7 @@ impl Source {
         let cluster_node = ctx.cluster_node()?;
         ctx.allow(operation, access::topic(&name.topic))?;
         let partition = route::partition(&cluster_node, &name, deadline).await?;
-        Ok(Self { cluster_node, partition, name })
+        Ok(Self { cluster_node, partition, name, shared_end: u64::MAX })
     }
 
     async fn of_fetch(
@@ -148,23 +150,34 @@ impl Source {
         fetch.bytes_max = ctx.cap_response_bytes(fetch.bytes_max);
         let now = Instant::now();
         let query = fetch.query(now);
-        let source = Source::open(ctx, fetch.partition, query.deadline).await?;
+        let mut source = Source::open(ctx, fetch.partition, query.deadline).await?;
         if let Some(topic) = fetch.topic_id {
             source.belongs_to(topic, fetch.offset)?;
         }
         Ok((source, query))
     }
 
-    /// Returns OFFSET_OUT_OF_RANGE if the offset is from a deleted topic of the same name.
-    fn belongs_to(&self, topic_id: TopicId, offset: u64) -> Result<(), ApiError> {
+    /// Returns OFFSET_OUT_OF_RANGE if the offset is from a deleted topic of the same name, or from
+    /// the part of an ancestor that a restore has lost.
+    fn belongs_to(&mut self, topic_id: TopicId, offset: u64) -> Result<(), ApiError> {
         let metadata = self.cluster_node.metadata();
         let topic = metadata.topics().get(&self.name.topic);
-        if topic.is_none_or(|topic| topic.id == topic_id) {
-            return Ok(());
-        }
+        let Some(topic) = topic.filter(|topic| topic.id != topic_id) else { return Ok(()) };
+        let shared_end = topic.lineage.shared_end(topic_id, self.name.number);
+        self.shared_end = shared_end.ok_or_else(|| self.out_of_range(offset))?;
+        self.check_shared(offset, offset)
+    }
+
+    /// Refuses a read by an ancestor's id that leaves the shared records. Its caller would pair the
+    /// next offset with that id, and could not tell it from the offset of a lost record.
+    fn check_shared(&self, offset: u64, next_offset: u64) -> Result<(), ApiError> {
+        if next_offset <= self.shared_end { Ok(()) } else { Err(self.out_of_range(offset)) }
+    }
+
+    fn out_of_range(&self, offset: u64) -> ApiError {
         let view = self.partition.view();
         let (log_start, high_watermark) = (view.log_start, view.high_watermark);
-        Err(self.map_error(&ReadError::OutOfRange { offset, log_start, high_watermark }))
+        self.map_error(&ReadError::OutOfRange { offset, log_start, high_watermark })
     }
 
     /// Fetches records. The caller must pass an error to [`counted`], so it is counted once.
@@ -176,6 +189,7 @@ impl Source {
     ) -> Result<Fetched, ApiError> {
         let fetched = self.partition.fetch_within(query, memory).boxed().await;
         let fetched = fetched.map_err(|failure| self.map_error(&failure))?;
+        self.check_shared(query.offset, fetched.next_offset)?;
         self.authorize_and_count(ctx, query.level, fetched.record_set.len())?;
         Ok(fetched)
     }

@@ -15,7 +15,7 @@ use futures::FutureExt as _;
 use node_core::ids::{GroupId, NodeLabel, TopicId, TopicName};
 use node_core::limits::{SETTINGS_BYTES_MAX, SETTINGS_SCOPES_MAX};
 use node_core::metadata::{
-    GroupRecord, MetadataCommand, MetadataOutcome, MetadataState, TopicRecord,
+    GroupRecord, Lineage, MetadataCommand, MetadataOutcome, MetadataState, TopicRecord,
 };
 use node_core::topic_config::TopicConfig;
 use quipu_proto::v1::ErrorCode;
@@ -35,6 +35,7 @@ use node_runtime::limits;
 pub struct Topic {
     pub name: TopicName,
     pub id: TopicId,
+    pub lineage: Arc<Lineage>,
     pub replication_factor: u32,
     pub config: TopicConfig,
     /// Indexed by partition number.
@@ -320,6 +321,7 @@ fn describe_record(
     Topic {
         name: name.clone(),
         id: topic.id,
+        lineage: topic.lineage.clone(),
         replication_factor: topic.replication_factor,
         config: topic.config.clone(),
         partitions: partitions.collect(),

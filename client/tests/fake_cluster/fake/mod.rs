@@ -78,6 +78,7 @@ pub(crate) struct State {
 pub(crate) struct FakeTopic {
     /// Distinguishes the topic from others of the same name.
     pub(crate) id: u128,
+    pub(crate) ancestors: Vec<v1::TopicAncestor>,
     pub(crate) partitions: Vec<FakePartition>,
     pub(crate) configs: BTreeMap<String, String>,
 }
@@ -200,8 +201,24 @@ impl FakeCluster {
         let mut state = self.state();
         state.topics_made += 1;
         let id = u128::from(state.topics_made);
-        let topic_state = FakeTopic { id, partitions, configs: BTreeMap::new() };
+        let topic_state =
+            FakeTopic { id, ancestors: Vec::new(), partitions, configs: BTreeMap::new() };
         state.topics.insert(topic.to_owned(), topic_state);
+        drop(state);
+        self.changed.notify_waiters();
+    }
+
+    /// Replaces a topic of one partition by a restored one, of whose `values` the first
+    /// `shared_count` are shared.
+    pub(crate) fn restore(&self, topic: &str, values: &[&str], shared_count: u64) {
+        let mut state = self.state();
+        state.topics_made += 1;
+        let id = u128::from(state.topics_made);
+        let topic = state.topics.get_mut(topic).unwrap();
+        let (topic_id, end_offsets) = (topic.id_text(), vec![shared_count]);
+        topic.ancestors = vec![v1::TopicAncestor { topic_id, as_of_ms: Some(1), end_offsets }];
+        (topic.id, topic.partitions) = (id, vec![FakePartition::led_by(1)]);
+        topic.partitions[0].fill(values);
         drop(state);
         self.changed.notify_waiters();
     }

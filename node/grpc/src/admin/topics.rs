@@ -122,7 +122,13 @@ fn info(ctx: &RequestContext, topic: Topic) -> v1::TopicInfo {
     };
     let configs = topic.config.pairs().into_iter().filter(|(name, _)| is_shown(name));
     let partitions = (0..).zip(topic.partitions);
+    let ancestors = topic.lineage.ancestors.iter().map(|ancestor| v1::TopicAncestor {
+        topic_id: ancestor.id.to_string(),
+        as_of_ms: Some(ancestor.at_ms).filter(|ms| *ms > 0),
+        end_offsets: ancestor.ends.clone(),
+    });
     v1::TopicInfo {
+        ancestors: ancestors.collect(),
         topic: topic.name.to_string(),
         topic_id: topic.id.to_string(),
         replication_factor: topic.replication_factor,

@@ -29,6 +29,21 @@ pub(super) struct Topic {
     /// Not in a list.
     #[serde(skip_serializing_if = "Option::is_none")]
     settings: Option<BTreeMap<String, String>>,
+    /// Not in a list. A topic that is created again, restored or recovered gets a new one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
+    /// Not in a list. The topics that it was restored or recovered from, the nearest first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ancestors: Option<Vec<Ancestor>>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct Ancestor {
+    id: String,
+    /// The moment as of which it was restored; null if it was recovered.
+    as_of_ms: Option<u64>,
+    /// For each partition, both topics have the same records below this offset; 0 if it is missing.
+    end_offsets: Vec<u64>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -89,6 +104,8 @@ pub(super) async fn list_topics(session: Caller) -> Reply<Json<TopicList>> {
         partitions: topic.partitions as usize,
         replicas: topic.replication_factor,
         settings: None,
+        id: None,
+        ancestors: None,
     });
     Ok(Json(TopicList { topics: topics.collect() }))
 }
@@ -106,7 +123,8 @@ pub(super) async fn create_topic(
         replication_factor: topic.replicas.unwrap_or(0),
         configs: topic.settings,
     };
-    Ok((StatusCode::CREATED, described(session.client.admin().create_topic(topic).boxed().await?)))
+    let created = session.client.admin().create_topic(topic).boxed().await?;
+    Ok((StatusCode::CREATED, described(created, Vec::new())))
 }
 
 /// Describe a topic.
@@ -116,7 +134,9 @@ pub(super) async fn describe_topic(
     session: Caller,
     Path(path): Path<TopicPath>,
 ) -> Reply<Json<Topic>> {
-    Ok(described(session.client.admin().describe_topic(&path.topic).boxed().await?))
+    let (topic, lineage) =
+        session.client.admin().describe_with_lineage(&path.topic).boxed().await?;
+    Ok(described(topic, lineage.ancestors))
 }
 
 /// Change some of a topic's settings.
@@ -127,7 +147,10 @@ pub(super) async fn alter_topic(
     Path(path): Path<TopicPath>,
     Json(change): Json<TopicChange>,
 ) -> Reply<Json<Topic>> {
-    Ok(described(session.client.admin().alter_topic(&path.topic, change.settings).boxed().await?))
+    let admin = session.client.admin();
+    let topic = admin.alter_topic(&path.topic, change.settings).boxed().await?;
+    let (_, lineage) = admin.describe_with_lineage(&path.topic).boxed().await?;
+    Ok(described(topic, lineage.ancestors))
 }
 
 /// Delete a topic and all its events.
@@ -182,11 +205,18 @@ impl Partition {
     }
 }
 
-fn described(topic: quipu_client::Topic) -> Json<Topic> {
+fn described(topic: quipu_client::Topic, ancestors: Vec<quipu_client::Ancestor>) -> Json<Topic> {
+    let ancestors = ancestors.into_iter().map(|it| Ancestor {
+        id: it.topic_id,
+        as_of_ms: it.as_of_ms,
+        end_offsets: it.end_offsets,
+    });
     Json(Topic {
         name: topic.name,
         partitions: topic.partitions.len(),
         replicas: topic.replication_factor,
         settings: Some(topic.configs),
+        id: Some(topic.topic_id),
+        ancestors: Some(ancestors.collect()),
     })
 }

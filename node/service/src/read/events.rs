@@ -44,6 +44,7 @@ pub async fn select(
         let selected =
             source.partition.select(query, &filter, source.name.number, memory).boxed().await;
         let selected = selected.map_err(|failure| source.map_error(&failure))?;
+        source.check_shared(query.offset, selected.fetched.next_offset)?;
         source.authorize_and_count(ctx, query.level, selected.picking.bytes)?;
         Ok(selected)
     };
