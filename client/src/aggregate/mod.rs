@@ -93,6 +93,8 @@ pub struct Loaded<A> {
     key: Bytes,
     /// The greatest time of the applied events.
     time_ms: i64,
+    /// The partition and offset of the last applied event, if this load has read it.
+    position_last: Option<(u32, u64)>,
 }
 
 /// A point in the history of a key.
@@ -178,6 +180,7 @@ impl<A: Aggregate> Repository<A> {
             invalid_time_next: None,
             key,
             time_ms: i64::MIN,
+            position_last: None,
         };
         let Some(snapshots) = &self.snapshots else {
             return self.advance(&mut loaded, at, |_, _| {}).await.map(|()| loaded);
@@ -232,6 +235,7 @@ impl<A: Aggregate> Repository<A> {
                 let failed = |error| RepositoryError::Event { version: *version, error };
                 loaded.state.apply_event(record, &reader.event(record)).map_err(failed)?;
                 loaded.version = *version;
+                loaded.position_last = Some((record.partition, record.offset));
                 loaded.time_ms = loaded.time_ms.max(time_ms);
                 applied(versioned, &loaded.state);
             }

@@ -1,7 +1,7 @@
 //! Snapshots of aggregates, stored as records in a separate topic (docs/formats/event-index.md).
 //!
-//! A snapshot is used only if its topic id matches (the topic may have been recreated), if the
-//! topic maps its events as it did then, and if the key has reached its version.
+//! A snapshot is used only if the topic has its events (it may have been recreated or restored),
+//! if the topic maps its events as it did then, and if the key has reached its version.
 
 use std::str::FromStr;
 
@@ -15,9 +15,12 @@ use crate::append::AppendOptions;
 use crate::client::Client;
 use crate::error::{AppendError, ReadError};
 use crate::key::ReadKeyOptions;
+use crate::lineage::Lineage;
 use crate::record::{AppendRecord, ConsumedRecord};
 
 const TOPIC_ID: &str = "snapshot-topic-id";
+const PARTITION: &str = "snapshot-partition";
+const OFFSET: &str = "snapshot-offset";
 const VERSION: &str = "snapshot-version";
 const MAPPING: &str = "snapshot-mapping";
 const TIME: &str = "snapshot-time-ms";
@@ -28,8 +31,8 @@ pub(super) struct SnapshotStore<'a> {
     topic: &'a str,
     key: Bytes,
     last: Option<ConsumedRecord>,
-    /// Id of the aggregate's event topic. `version` is the current version of its key there.
-    topic_id: String,
+    /// Of the aggregate's event topic. `version` is the current version of its key there.
+    lineage: Lineage,
     version: u64,
     /// The text of that topic's [`Mapping`].
     mapping: String,
@@ -46,14 +49,14 @@ impl<A: Aggregate> Repository<A> {
         let key = Bytes::from([self.topic.as_bytes(), name.as_bytes(), of].join(&0));
         let admin = client.admin();
         let (described, last) =
-            tokio::join!(admin.describe_topic(&self.topic), last_of(client, topic, &key));
-        let Topic { topic_id, configs, .. } = described?;
+            tokio::join!(admin.describe_with_lineage(&self.topic), last_of(client, topic, &key));
+        let (Topic { configs, .. }, lineage) = described?;
         let mapping =
             Mapping::of_settings(|name| configs.get(name).map(String::as_str)).to_string();
         let last = last?;
         // Read the version AFTER the snapshot, which may have been stored a moment ago.
         let version = version_of(client, &self.topic, of).await?;
-        Ok(SnapshotStore { client, topic, key, last, topic_id, version, mapping })
+        Ok(SnapshotStore { client, topic, key, last, lineage, version, mapping })
     }
 }
 
@@ -63,7 +66,7 @@ impl SnapshotStore<'_> {
         let last = self.last.as_ref()?;
         let version = number(last, VERSION)?;
         let time_ms = number(last, TIME)?;
-        if last.header(TOPIC_ID)? != self.topic_id.as_bytes()
+        if !has_events_of(&self.lineage, last)
             || last.header(MAPPING).unwrap_or_default() != self.mapping.as_bytes()
             || version > self.version
         {
@@ -77,6 +80,7 @@ impl SnapshotStore<'_> {
             invalid_time_next: None,
             key: empty.key.clone(),
             time_ms,
+            position_last: None,
         })
     }
 
@@ -84,10 +88,14 @@ impl SnapshotStore<'_> {
     pub(super) async fn store<A: Aggregate>(&self, loaded: &mut Loaded<A>) {
         let Some(value) = loaded.state.snapshot() else { return };
         let mut headers = vec![
-            Header::new(TOPIC_ID, self.topic_id.clone()),
+            Header::new(TOPIC_ID, self.lineage.topic_id.clone()),
             Header::new(VERSION, loaded.version.to_string()),
             Header::new(TIME, loaded.time_ms.to_string()),
         ];
+        if let Some((partition, offset)) = loaded.position_last {
+            headers.push(Header::new(PARTITION, partition.to_string()));
+            headers.push(Header::new(OFFSET, offset.to_string()));
+        }
         if !self.mapping.is_empty() {
             headers.push(Header::new(MAPPING, self.mapping.clone()));
         }
@@ -104,6 +112,17 @@ impl SnapshotStore<'_> {
         self.client.append(self.topic, partition, vec![record], AppendOptions::default()).await?;
         Ok(())
     }
+}
+
+/// Whether a snapshot was made in this topic, or in an ancestor from events that both have. Its
+/// version can't tell: after a restore, the key may reach that again with other events.
+fn has_events_of(lineage: &Lineage, snapshot: &ConsumedRecord) -> bool {
+    let Some(Ok(topic_id)) = snapshot.header(TOPIC_ID).map(str::from_utf8) else { return false };
+    let position_last = number(snapshot, PARTITION).zip(number::<u64>(snapshot, OFFSET));
+    topic_id == lineage.topic_id
+        || position_last.is_some_and(|(partition, offset)| {
+            lineage.shared_end(topic_id, partition).is_some_and(|end| offset < end)
+        })
 }
 
 async fn version_of(client: &Client, topic: &str, key: &Bytes) -> Result<u64, ReadError> {
@@ -127,4 +146,32 @@ async fn last_of(
 
 fn number<N: FromStr>(record: &ConsumedRecord, header: &str) -> Option<N> {
     str::from_utf8(record.header(header)?).ok()?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Ancestor;
+
+    #[test]
+    fn a_snapshot_of_an_ancestor_is_used_only_if_its_last_event_was_restored() {
+        let lineage = Lineage::new("new", vec![Ancestor::new("old", Some(1), vec![9, 5])]);
+        let is_used = |values: &[&'static str]| {
+            let headers = [TOPIC_ID, PARTITION, OFFSET].into_iter().zip(values);
+            let snapshot = ConsumedRecord {
+                topic: "snapshots".to_owned(),
+                partition: 0,
+                offset: 0,
+                timestamp_ms: 0,
+                key: None,
+                value: None,
+                headers: headers.map(|(name, value)| Header::new(name, *value)).collect(),
+                leader_epoch: 0,
+            };
+            has_events_of(&lineage, &snapshot)
+        };
+        assert!(is_used(&["new"]) && is_used(&["new", "1", "7"]) && is_used(&["old", "1", "4"]));
+        assert!(!is_used(&["old", "1", "5"]) && !is_used(&["other", "1", "4"]));
+        assert!(!is_used(&["old"]), "an earlier release has not said where its events end");
+    }
 }
