@@ -84,8 +84,8 @@ impl Session {
             }
             let offsets = match read.cursor {
                 None => self.offsets_at(&topic, partitions, read.from).await?,
-                Some(cursor) => {
-                    check_topic(&cursor, &topic)?;
+                Some(mut cursor) => {
+                    cursor.follow(&topic.identity())?;
                     // A partition that the cursor lacks was added since.
                     let offset = |partition| cursor.offsets.get(&partition).copied().unwrap_or(0);
                     partitions.into_iter().map(|partition| (partition, offset(partition))).collect()
@@ -143,7 +143,7 @@ impl Reader {
             filter: filter.unwrap_or_else(|| "true".to_owned()),
             reads_all: false,
             behind: offsets.keys().copied().collect(),
-            cursor: Cursor { first_group: topic.record().partitions[0].0, offsets },
+            cursor: Cursor { topic: topic.identity().number(), offsets },
             topic,
             watermarks: BTreeMap::new(),
             left_out,
@@ -191,7 +191,12 @@ impl Reader {
     /// Notices a revoked permission, a deleted topic, new partitions and new records.
     async fn refresh(&mut self) -> ApiResult<()> {
         self.topic = self.session.topic(Operation::Read, self.topic.name()).await?;
-        check_topic(&self.cursor, &self.topic)?;
+        let number = self.cursor.topic;
+        self.cursor.follow(&self.topic.identity())?;
+        if number != self.cursor.topic {
+            self.watermarks.clear();
+            self.behind.extend(self.cursor.offsets.keys());
+        }
         let offsets = &mut self.cursor.offsets;
         if self.reads_all {
             for added in (0..self.topic.partition_count()).skip(offsets.len()) {
@@ -322,15 +327,4 @@ fn merged(records: Vec<ConsumedRecord>) -> Vec<ConsumedRecord> {
     }));
     timed.sort_by_key(|(time, record)| (*time, record.partition));
     timed.into_iter().map(|(_, record)| record).collect()
-}
-
-fn check_topic(cursor: &Cursor, topic: &Topic) -> ApiResult<()> {
-    if cursor.first_group == topic.record().partitions[0].0 {
-        return Ok(());
-    }
-    let message = format!(
-        "the cursor is of another topic, or {} was deleted and created again",
-        topic.name()
-    );
-    Err(ApiError::new(ErrorCode::OffsetOutOfRange, message))
 }

@@ -14,6 +14,7 @@ use tokio::sync::{OnceCell, Semaphore, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::cursor::TopicIdentity;
 use crate::error::Converted as _;
 use crate::watermarks::Watermarks;
 use node_runtime::config::Security;
@@ -168,6 +169,12 @@ impl Topic {
 
     pub fn partition_count(&self) -> u32 {
         self.record().partitions.len().try_into().expect("a topic has few partitions")
+    }
+
+    pub(crate) fn identity(&self) -> TopicIdentity<'_> {
+        let TopicRecord { id, lineage, partitions, .. } = self.record();
+        let (first_group, level) = (partitions[0].0, self.metadata.level());
+        TopicIdentity { name: self.name(), id: *id, lineage, first_group, level }
     }
 
     pub(crate) fn record(&self) -> &TopicRecord {

@@ -136,6 +136,8 @@ impl Follower {
         let mut cursor = self.reader.cursor.clone();
         let page = self.reader.next_page(limits::API_STREAM_EVENTS as usize, wait);
         let page = self.session.ctx.unless_stopped(page).await?;
+        // The reader may have gone on in a restored topic.
+        cursor.topic = self.reader.cursor.topic;
         let mut text = String::new();
         for warning in page.warnings {
             let _ = write!(text, "event: warning\ndata: {}\n\n", json!({ "detail": warning }));
