@@ -50,7 +50,7 @@ pub(crate) enum ProofCommand {
         /// Also check that its head extends the one in this file, and has the same key
         #[arg(long, value_name = "FILE")]
         since: Option<PathBuf>,
-        /// Also check that this key has signed it
+        /// Also check that this key has signed it; a restored topic may then have a new key
         #[arg(long, value_name = "BASE64", value_parser = base64)]
         public_key: Option<Bytes>,
     },

@@ -41,22 +41,35 @@ pub(super) async fn run(global: &GlobalArgs, command: ProofCommand) -> anyhow::R
                 answered == (&request.topic, partition, offset),
                 "the proof is of something else"
             );
-            proof.check(earlier).context("the proof does NOT hold")
+            check(&proof, earlier, None)
         }
         ProofCommand::Check { file, public_key, .. } => {
             let proof = read(&file).await?;
-            match proof.check(earlier) {
-                Err(error @ ProofError::NoPath { .. }) => {
-                    return Err(error).context("the two heads can't be compared");
-                }
-                checked => checked.context("the proof does NOT hold")?,
-            }
+            check(&proof, earlier, public_key.as_deref())?;
             let signer = &proof.head.public_key;
             let is_trusted = public_key.is_none_or(|key| key == signer.0);
             ensure!(is_trusted, "the proof does NOT hold: it is signed by the key {signer}");
             report(global, &proof, earlier)
         }
     }
+}
+
+fn check(proof: &Proof, earlier: Option<&Head>, key: Option<&[u8]>) -> anyhow::Result<()> {
+    let Err(error) = proof.check_with_key(earlier, key) else { return Ok(()) };
+    Err(error).context(match error {
+        ProofError::NoPath { .. } | ProofError::NewLeaves { .. } => {
+            "the two heads can't be compared".to_owned()
+        }
+        ProofError::Lost { .. } => "records of the earlier head are LOST".to_owned(),
+        ProofError::OtherKey { .. } => format!(
+            "the proof does NOT hold, unless you trust {} and give it to `proof check --public-key`",
+            proof.head.public_key
+        ),
+        ProofError::Signature { .. }
+        | ProofError::NotIncluded { .. }
+        | ProofError::OtherLog
+        | ProofError::NotExtended { .. } => "the proof does NOT hold".to_owned(),
+    })
 }
 
 fn report(global: &GlobalArgs, proof: &Proof, earlier: Option<&Head>) -> anyhow::Result<()> {
@@ -74,6 +87,8 @@ fn report(global: &GlobalArgs, proof: &Proof, earlier: Option<&Head>) -> anyhow:
     )];
     lines.extend(offset.map(|offset| format!("it includes the event at offset {offset}")));
     lines.extend(since_size.map(|size| format!("it extends the head of size {size}")));
+    let restore = earlier.and_then(|it| proof.head.restore_since(it, Some(&public_key.0)).ok()?);
+    lines.extend(restore.map(|restore| format!("between the two, the topic was {restore}")));
     if proof.extends.is_some() && earlier.is_none() {
         lines.push("whether it extends an earlier head was not checked; add --since".to_owned());
     }

@@ -1,6 +1,6 @@
 //! A signed tree head, with the proofs that refer to it. Its JSON is what users keep and check.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -10,6 +10,7 @@ use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::ancestors::{Ancestor, Restore, shared};
 use crate::tree::{is_extended, is_included};
 use crate::{Hash, Salt, sha256};
 
@@ -35,6 +36,9 @@ pub struct Head {
     pub size: u64,
     pub root: Base64<Hash>,
     pub time_ms: u64,
+    /// The topics that it was restored or recovered from, the nearest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ancestors: Vec<Ancestor>,
     pub public_key: Base64<Bytes>,
     pub signature: Base64<Bytes>,
 }
@@ -73,6 +77,22 @@ pub enum ProofError {
     NoPath { size: u64 },
     #[error("the head does not extend the earlier one: offsets below {size} have changed")]
     NotExtended { size: u64 },
+    #[error(
+        "the head says that its topic was {restore}, but another key has signed it, as after a \
+         restore of one topic into another cluster"
+    )]
+    OtherKey { restore: Restore },
+    #[error(
+        "the topic was {restore}, and has lost offsets {offset_first} to {offset_last}, which the \
+         earlier head covers; a head of at most size {offset_first} can still be checked"
+    )]
+    Lost { restore: Restore, offset_first: u64, offset_last: u64 },
+    #[error(
+        "the topic was {restore} with all {size} offsets of the earlier head, but perhaps from \
+         before they entered its tree, and then they have new leaves; this neither shows a change \
+         nor rules one out, so check an older head"
+    )]
+    NewLeaves { restore: Restore, size: u64 },
 }
 
 /// The hash of a record's leaf. It does not depend on batches or compression.
@@ -95,6 +115,18 @@ impl Proof {
     /// # Errors
     /// The first part that does not hold.
     pub fn check(&self, earlier: Option<&Head>) -> Result<(), ProofError> {
+        self.check_with_key(earlier, None)
+    }
+
+    /// Like [`Proof::check`], but a restored topic may also be signed by `trusted_key`.
+    ///
+    /// # Errors
+    /// The first part that does not hold.
+    pub fn check_with_key(
+        &self,
+        earlier: Option<&Head>,
+        trusted_key: Option<&[u8]>,
+    ) -> Result<(), ProofError> {
         let hashes = |path: &[Base64<Hash>]| Vec::from_iter(path.iter().map(|hash| hash.0));
         let tree = self.head.signed_tree()?;
         if let Some(event) = &self.event {
@@ -105,16 +137,20 @@ impl Proof {
         }
         let Some(earlier) = earlier else { return Ok(()) };
         let earlier_tree @ (size, _) = earlier.signed_tree()?;
-        let log = |head: &Head| (head.topic_id.clone(), head.partition, head.public_key.clone());
-        if log(earlier) != log(&self.head) {
-            return Err(ProofError::OtherLog);
-        }
+        let restore = self.head.restore_since(earlier, trusted_key)?;
         let path = match &self.extends {
             Some(extends) if extends.size == size => hashes(&extends.path),
             _ if size == self.head.size => Vec::new(),
             _ => return Err(ProofError::NoPath { size }),
         };
-        is_extended(earlier_tree, &path, tree).then_some(()).ok_or(ProofError::NotExtended { size })
+        match restore {
+            _ if is_extended(earlier_tree, &path, tree) => Ok(()),
+            // The leaves of a head from before the moment were restored with their records.
+            Some(restore) if restore.as_of_ms.is_none_or(|ms| ms <= earlier.time_ms) => {
+                Err(ProofError::NewLeaves { restore, size })
+            }
+            _ => Err(ProofError::NotExtended { size }),
+        }
     }
 }
 
@@ -128,17 +164,53 @@ impl Head {
         Head { public_key, signature, ..self }
     }
 
+    /// Returns the restore that lies between `earlier` and this head, if their topics differ.
+    ///
+    /// # Errors
+    /// If by what the two heads say, this one can't extend `earlier`.
+    pub fn restore_since(
+        &self,
+        earlier: &Head,
+        trusted_key: Option<&[u8]>,
+    ) -> Result<Option<Restore>, ProofError> {
+        let is_same_key = earlier.public_key == self.public_key;
+        if earlier.partition != self.partition {
+            return Err(ProofError::OtherLog);
+        } else if earlier.topic_id == self.topic_id {
+            return is_same_key.then_some(None).ok_or(ProofError::OtherLog);
+        }
+        let (restore, size) = shared(earlier, self).ok_or(ProofError::OtherLog)?;
+        // BEFORE anything that the head claims is believed.
+        if !is_same_key && trusted_key != Some(&self.public_key.0[..]) {
+            return Err(ProofError::OtherKey { restore });
+        } else if size < earlier.size {
+            let (offset_first, offset_last) = (size, earlier.size - 1);
+            return Err(ProofError::Lost { restore, offset_first, offset_last });
+        }
+        Ok(Some(restore))
+    }
+
     fn signed_tree(&self) -> Result<(u64, Hash), ProofError> {
         let key = UnparsedPublicKey::new(&ED25519, &self.public_key.0);
         let verified = key.verify(self.text().as_bytes(), &self.signature.0);
-        verified
-            .map(|()| (self.size, self.root.0))
-            .or(Err(ProofError::Signature { size: self.size }))
+        // With a line feed in a value, the signed text could be that of other values.
+        let ids = self.ancestors.iter().map(|ancestor| &ancestor.topic_id);
+        let is_plain = ids.chain([&self.topic, &self.topic_id]).all(|text| !text.contains('\n'));
+        let tree = (verified.is_ok() && is_plain).then_some((self.size, self.root.0));
+        tree.ok_or(ProofError::Signature { size: self.size })
     }
 
     fn text(&self) -> String {
         let Head { topic, topic_id, partition, size, root, time_ms, .. } = self;
-        format!("quipu head 1\n{topic}\n{topic_id}\n{partition}\n{size}\n{root}\n{time_ms}\n")
+        let version = if self.ancestors.is_empty() { 1 } else { 2 };
+        let mut text = format!(
+            "quipu head {version}\n{topic}\n{topic_id}\n{partition}\n{size}\n{root}\n{time_ms}\n"
+        );
+        for Ancestor { topic_id, as_of_ms, size } in &self.ancestors {
+            let as_of_ms = as_of_ms.map_or("null".to_owned(), |ms| ms.to_string());
+            let _ = write!(text, "{topic_id}\n{as_of_ms}\n{size}\n");
+        }
+        text
     }
 }
 

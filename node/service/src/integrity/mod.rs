@@ -1,7 +1,9 @@
 //! The calls that erase a key, verify a topic and prove events.
 //!
 //! - `concerns`: their findings for the health check; `repairs`: the events of `_repairs`.
+//! - `ancestors`: proofs of restored topics.
 
+mod ancestors;
 mod concerns;
 pub(crate) mod repairs;
 
@@ -105,7 +107,8 @@ pub async fn prove(
     }
     let key = signing_key(&node, deadline).await?;
     let query = ProofQuery { offset: request.offset, since_size: request.since_size, deadline };
-    let mut proof = partition.prove(query).boxed().await.map_err(|error| match &error {
+    let proved = ancestors::prove(&partition, name.number, &record.lineage, query).await;
+    let mut proof = proved.map_err(|error| match &error {
         ProveError::Read(failure) => ApiError::of_read(failure, &name.to_string(), None),
         ProveError::Behind { .. } => {
             let why = partition.clean_failure().map_or("ask again".to_owned(), |it| it.to_string());
