@@ -12,7 +12,7 @@ import pytest
 import quipu
 from quipu import NewEvent, Part
 
-from cluster import AIRCRAFT, FLIGHT, LATE, until
+from cluster import AIRCRAFT, FLIGHT, LATE, Cluster, until
 from drivers import Asyncio, Blocking, TypeScript
 
 
@@ -281,6 +281,66 @@ def test_a_dead_letter_of_a_command_reaches_a_handler_as_the_same_event(cluster,
     retried = client.process(topic, 3, [], group=topic, at_once=1)
     live = client.process(topic, 3, [], group=f"{topic}-live", at_once=1)
     assert sorted(retried, key=lambda it: it["offset"]) == live
+
+
+@pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
+def test_a_dead_letter_of_a_deleted_topic_stands_for_no_new_event(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    options = {"group": topic, "attempts": 1, "at_once": 1}
+
+    def append(**keys):
+        for key, numbers in keys.items():
+            client.append(topic, [NewEvent("t", number, subject=key) for number in numbers])
+
+    append(a=[1], b=[2], c=[3])
+    assert data(client.process(topic, 1, [1, 2], **options)) == [3]
+    cluster.quipu("topic", "rm", topic, "--yes")
+    cluster.topic(1, topic)
+    append(a=[11], b=[12])
+    append(a=[13])
+    assert data(client.process(topic, 2, [12], **options)) == [11, 13]
+
+    origins = {f"{topic}/0:0", f"{topic}/0:1", f"{topic}/0:1@{client.describe_topic(topic)['id']}"}
+    assert {it["origin"] for it in cluster.lines("dead-letters", "ls", topic)} == origins
+    cluster.quipu("dead-letters", "retry", topic, "--all")
+    assert sorted(data(client.process(topic, 3, [], **options))) == [1, 2, 12]
+    assert cluster.lines("dead-letters", "ls", topic) == []
+
+
+@pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
+def test_letters_and_cursors_hold_for_the_events_that_a_restore_keeps(connect, tmp_path):
+    with Cluster(tmp_path, "-n", 1) as own:
+        own.quipu("backup", "enable", tmp_path / "store")
+        client, topic = connect(own.urls), own.topic(1)
+        options = {"group": topic, "attempts": 1, "at_once": 1}
+        client.append(topic, NewEvent("t", 1, subject="a"))
+        kept, moment = client.page(topic)["cursor"], own.quipu("backup", "now").split()[-1]
+        client.append(topic, [NewEvent("t", 2, subject="b"), NewEvent("t", 3, subject="c")])
+        lost = client.page(topic)["cursor"]
+        assert data(client.process(topic, 1, [1, 2], **options)) == [3]
+        old = client.describe_topic(topic)["id"]
+        own.quipu("topic", "rm", topic, "--yes")
+        own.quipu("restore", "--topic", topic, "--at", moment)
+        assert [it["id"] for it in client.describe_topic(topic)["ancestors"]] == [old]
+
+        client.append(topic, [NewEvent("t", 12, subject="b"), NewEvent("t", 13, subject="c")])
+        assert data(client.read(topic, cursor=kept)) == [12, 13]
+        with pytest.raises(quipu.QuipuError, match="offsets 1 to 2 of partition 0"):
+            client.page(topic, cursor=lost)
+        assert sorted(data(client.process(topic, 2, [], **options))) == [12, 13]
+
+
+@pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
+def test_a_letter_without_a_topic_id_stands_only_for_an_equal_event(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    client.append(topic, [NewEvent("t", number, subject=f"k{number}") for number in range(3)])
+    same, other, _ = cluster.call("GET", f"topics/{topic}/events")["events"]
+    cluster.topic(1, f"{topic}.dead-letters")
+    for event in same, other | {"data": "bad"}:
+        letter = {"status": "failed", "attempts": 1, "error": "", "event": event}
+        origin = f"{topic}/0:{event['offset']}"
+        client.append(f"{topic}.dead-letters", NewEvent("letter", letter, subject=origin))
+    assert data(client.process(topic, 2, [], group=topic, at_once=1)) == [1, 2]
 
 
 def test_a_topic_of_dead_letters_with_several_partitions_is_refused(cluster, connect):

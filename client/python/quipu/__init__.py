@@ -16,10 +16,11 @@ from ._errors import (
     QuipuWarning,
     UnavailableError,
 )
-from ._types import Appended, Event, KeyEvents, NewEvent, Page, Placed, State
+from ._types import Ancestor, Appended, Event, KeyEvents, NewEvent, Page, Placed, State, Topic
 
 __all__ = [
     "AccessError",
+    "Ancestor",
     "Appended",
     "Client",
     "ConflictError",
@@ -36,5 +37,6 @@ __all__ = [
     "QuipuWarning",
     "Repository",
     "State",
+    "Topic",
     "UnavailableError",
 ]

@@ -39,6 +39,7 @@ class Client(Session):
     """A client of a cluster. Threads may share it."""
 
     create_topic = _method(_calls.create_topic)
+    describe_topic = _method(_calls.describe_topic)
     erase = _method(_calls.erase)
     append = _method(_calls.append)
     append_atomic = _method(_calls.append_atomic)

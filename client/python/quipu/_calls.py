@@ -10,6 +10,7 @@ from urllib.parse import quote
 from ._errors import QuipuError
 from ._session import Session, Steps, warn
 from ._types import (
+    Ancestor,
     Appended,
     Event,
     KeyEvents,
@@ -17,6 +18,7 @@ from ._types import (
     Page,
     Placed,
     State,
+    Topic,
     cloud_event_of,
     event_of,
     rfc3339,
@@ -57,6 +59,14 @@ def create_topic(
     except QuipuError as error:
         if error.code != "TOPIC_EXISTS":
             raise
+
+
+def describe_topic(self: Session, name: str) -> Steps[Topic]:
+    """Returns a topic's id and settings, and what it was restored or recovered from."""
+    it = yield from self._call("GET", f"/v1/topics/{segment(name)}")
+    listed = it.get("ancestors", [])
+    ancestors = [Ancestor(one["id"], one["as_of_ms"], one["end_offsets"]) for one in listed]
+    return Topic(name, it.get("id"), it["partitions"], it["replicas"], it["settings"], ancestors)
 
 
 def append(

@@ -1,10 +1,13 @@
 """A group's dead letters (docs/formats/dead-letters.md), and what a member remembers of them.
 
 The member learns only by reading their topic, so it sees its own writes and an operator's in order.
+A letter is *lost* if its topic no longer has its event, because it was restored or created again.
+Such a letter stands for no event that is read now, and holds none up.
 """
 
 import asyncio
 import json
+import math
 import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -13,6 +16,7 @@ from typing import Any, NamedTuple
 from . import _calls
 from ._errors import QuipuError
 from ._session import Session, Steps
+from ._types import Topic
 
 Json = dict[str, Any]
 Run = Callable[[Steps[Any]], Awaitable[Any]]
@@ -24,9 +28,15 @@ ERROR_CHARACTERS_MAX = 2000
 
 
 class Stored(NamedTuple):
-    status: str
     offset: int
-    """In the topic of the dead letters."""
+    """Of its event."""
+    stored_at: int
+    """Its offset in the topic of the dead letters."""
+    origin: str
+    status: str
+    topic_id: str | None
+    content: int
+    """Recognizes its event if there is no topic id, as in letters of earlier releases."""
 
 
 class DeadLetters:
@@ -35,9 +45,11 @@ class DeadLetters:
         self._own_topic = f"{group}.dead-letters"
         self._cursor: str | None = None
         self._reading = asyncio.Lock()
-        self._origins: dict[str, tuple[Sequence, int]] = {}
-        self.by_sequence: dict[Sequence, dict[int, Stored]] = {}
-        """The letters by the offsets of their events."""
+        self._origins: dict[str, Sequence] = {}
+        self.by_sequence: dict[Sequence, dict[str, Stored]] = {}
+        """The letters by their origins."""
+        self.described: Topic | None = None
+        """The topic whose events the member reads."""
 
     async def create(self) -> None:
         settings = {"cleanup.policy": "compact", "max.batch.bytes": "33554432"}
@@ -47,6 +59,10 @@ class DeadLetters:
             if error.code != "UNKNOWN_TOPIC":
                 raise
             await self._run(_calls.create_topic(self._client, self._own_topic, settings=settings))
+
+    async def describe(self) -> Topic:
+        topic: Topic = await self._run(_calls.describe_topic(self._client, self._topic))
+        return topic
 
     async def refresh(self) -> None:
         """Reads all that was written before this call."""
@@ -63,23 +79,49 @@ class DeadLetters:
                     self._apply(record)
                 self._cursor = page["cursor"]
 
-    def next_due(self, sequence: Sequence, in_order: bool) -> int | None:
-        """The offset of the sequence's next event to handle again."""
-        letters = self.by_sequence.get(sequence)
-        if letters and letters[first := min(letters)].status != "failed":
-            return first
-        if letters and not in_order:
-            return min((at for at, it in letters.items() if it.status == "retry"), default=None)
+    def identified(self, event: Json) -> Json:
+        """Adds what a new letter needs to tell its event from others that had its offset."""
+        if topic_id := self._first_topic_id(event):
+            event = event | {"topic_id": topic_id}
+        # Earlier releases read only letters with the plain origin, so that is used if it is free.
+        if origin_of(event) in self._origins:
+            event = event | {"origin": f"{origin_of(event)}@{topic_id or ''}"}
+        return event
+
+    def has(self, sequence: Sequence, event: Json) -> bool:
+        """Whether an event that was read is a dead letter."""
+        if not (letters := self.by_sequence.get(sequence)):
+            return False
+        origin, topic_id = origin_of(event), self._first_topic_id(event)
+        found = filter(None, map(letters.get, [origin, f"{origin}@{topic_id or ''}"]))
+        return any(
+            it.topic_id == topic_id if it.topic_id and topic_id else it.content == content_of(event)
+            for it in found
+        )
+
+    def has_before(self, sequence: Sequence, offset: int) -> bool:
+        return any(it.offset < offset for it in self._split(sequence)[0])
+
+    def next_due(self, sequence: Sequence, in_order: bool) -> Stored | None:
+        """The sequence's next letter to handle."""
+        current, lost = self._split(sequence)
+        # A lost letter keeps its place behind the earlier ones that a restore has kept.
+        for own, ahead in (current, []), (lost, current):
+            first = min(own, default=None)
+            is_behind = first and any(it.offset < first.offset for it in ahead)
+            if first and first.status != "failed" and not is_behind:
+                return first
+            if not in_order and (retries := [it for it in own if it.status == "retry"]):
+                return min(retries)
         return None
 
-    async def get(self, sequence: Sequence, offset: int) -> Json | None:
+    async def get(self, sequence: Sequence, stored: Stored) -> Json | None:
         """`None` if the letter has been replaced or erased."""
-        stored = self.by_sequence[sequence][offset]
-        records = (await self._read({"from": stored.offset, "limit": 1}))["events"]
-        if records and records[0]["offset"] == stored.offset:
+        records = (await self._read({"from": stored.stored_at, "limit": 1}))["events"]
+        if records and records[0]["offset"] == stored.stored_at:
             return letter_of(records[0])
-        if self.by_sequence.get(sequence, {}).get(offset) == stored:
-            del self.by_sequence[sequence][offset]
+        if self.by_sequence.get(sequence, {}).get(stored.origin) == stored:
+            self._forget(stored.origin)
         return None
 
     async def put(self, events: list[Json], status: str, attempts: int, error: str) -> None:
@@ -106,16 +148,34 @@ class DeadLetters:
         return self._run(self._client._call("GET", path, query))
 
     def _apply(self, record: Json) -> None:
-        if known := self._origins.pop(record["key"], None):
-            sequence, offset = known
-            self.by_sequence.get(sequence, {}).pop(offset, None)
-            if not self.by_sequence.get(sequence):
-                self.by_sequence.pop(sequence, None)
-        if (letter := letter_of(record)) and letter["event"]["topic"] == self._topic:
-            sequence, offset = sequence_of(letter["event"]), letter["event"]["offset"]
-            self._origins[record["key"]] = (sequence, offset)
-            stored = Stored(letter["status"], record["offset"])
-            self.by_sequence.setdefault(sequence, {})[offset] = stored
+        origin = record["key"]
+        self._forget(origin)
+        if (letter := letter_of(record)) and (event := letter["event"])["topic"] == self._topic:
+            sequence = self._origins[origin] = sequence_of(event)
+            identity = event.get("topic_id"), content_of(event)
+            stored = Stored(event["offset"], record["offset"], origin, letter["status"], *identity)
+            self.by_sequence.setdefault(sequence, {})[origin] = stored
+
+    def _forget(self, origin: str) -> None:
+        if sequence := self._origins.pop(origin, None):
+            del self.by_sequence[sequence][origin]
+            if not self.by_sequence[sequence]:
+                del self.by_sequence[sequence]
+
+    def _first_topic_id(self, event: Json) -> str | None:
+        ends = shared_ends(self.described, event["partition"])
+        return next((id for id, end in ends.items() if event["offset"] < end), None)
+
+    def _split(self, sequence: Sequence) -> tuple[list[Stored], list[Stored]]:
+        """The sequence's letters whose events the topic has, and the lost ones."""
+        current: list[Stored] = []
+        lost: list[Stored] = []
+        if letters := self.by_sequence.get(sequence):
+            ends = shared_ends(self.described, sequence[0])
+            for it in letters.values():
+                is_lost = it.topic_id and ends and it.offset >= ends.get(it.topic_id, 0)
+                (lost if is_lost else current).append(it)
+        return current, lost
 
 
 def sequence_of(event: Json) -> Sequence:
@@ -124,12 +184,28 @@ def sequence_of(event: Json) -> Sequence:
 
 
 def origin_of(event: Json) -> str:
-    return f"{event['topic']}/{event['partition']}:{event['offset']}"
+    """The key of its letter."""
+    return event.get("origin") or f"{event['topic']}/{event['partition']}:{event['offset']}"
+
+
+def content_of(event: Json) -> int:
+    return hash(repr([event.get(name) for name in ("id", "time", "data", "data_base64")]))
+
+
+def shared_ends(topic: Topic | None, partition: int) -> dict[str, float]:
+    """Below which offset a partition has the events of each topic id, the oldest first."""
+    if not (topic and topic.id):
+        return {}
+    ends: dict[str, float] = {
+        it.id: it.end_offsets[partition] if partition < len(it.end_offsets) else 0
+        for it in reversed(topic.ancestors)
+    }
+    return ends | {topic.id: math.inf}
 
 
 def letter_of(record: Json) -> Json | None:
     """`None` for a tombstone, or a record that is no dead letter."""
-    with suppress(KeyError, TypeError, ValueError):
+    with suppress(AttributeError, KeyError, TypeError, ValueError):
         # Data that is nested deeply comes as text.
         letter: Json = json.loads(record["data"]) if "error" in record else record["data"]
         is_known = letter["status"] in ("failed", "waiting", "retry")

@@ -15,7 +15,7 @@ from inspect import isawaitable
 from typing import Literal, Protocol, Required, TypedDict
 
 from ._calls import Moment, segment
-from ._dead_letters import DeadLetters, Json, Run, Sequence, sequence_of
+from ._dead_letters import DeadLetters, Json, Run, Sequence, origin_of, sequence_of
 from ._errors import PermanentError, QuipuError
 from ._group import SESSION_ENDED, Member
 from ._session import Session, warn
@@ -87,6 +87,8 @@ class Processor(Member[Session]):
         self._letters = DeadLetters(client, run, group, topic)
         self._halted = asyncio.Event()
         self._failure: BaseException | None = None
+        # The topic was restored or created again since the positions were read.
+        self._is_replaced = False
         # The next offset to read, and the sizes of the unfinished events before it.
         self._positions: dict[int, int] = {}
         self._unfinished: dict[tuple[int, int], int] = {}
@@ -104,6 +106,7 @@ class Processor(Member[Session]):
 
     async def _serve_assignment(self) -> None:
         """Works until the assignment may change."""
+        self._letters.described, self._is_replaced = await self._letters.describe(), False
         committer = await self._heartbeat()
         group = await self._describe()
         # Only an unchanged generation shows that these partitions are those of `committer`.
@@ -128,7 +131,9 @@ class Processor(Member[Session]):
                     if is_due and sequence[0] in self._positions:
                         self._queue_of(sequence)
                 await self._tick()
-                if self._failure or members_of(await self._describe()) != members:
+                if self._failure or self._is_replaced:
+                    break
+                if members_of(await self._describe()) != members:
                     break
                 await self._commit_finished(committer)
                 if await self._heartbeat() != committer:
@@ -138,7 +143,8 @@ class Processor(Member[Session]):
             self._halted.set()
             reader.cancel()
             await asyncio.wait([reader, *self._tasks])
-            await self._commit_finished(committer)
+            if not self._is_replaced:
+                await self._commit_finished(committer)
         if self._failure:
             raise self._failure
 
@@ -154,7 +160,11 @@ class Processor(Member[Session]):
         query = {"partitions": ",".join(map(str, self._positions)), "where": self._poll["where"]}
         # A cursor is the topic's number, and each partition with its offset.
         latest = await self._call("GET", path, query | {"from": "latest", "limit": 1})
-        cursor = latest["cursor"].split("_")[0]
+        cursor = topic_number = latest["cursor"].split("_")[0]
+        described = self._letters.described
+        if described and described.id != (await self._letters.describe()).id:
+            self._is_replaced = True
+            return
         cursor += "".join(f"_{number}.{offset}" for number, offset in self._positions.items())
         while True:
             sizes = self._unfinished.values()
@@ -163,6 +173,9 @@ class Processor(Member[Session]):
                 continue
             page = await self._call("GET", path, query | {"cursor": cursor, "wait_ms": 1000})
             cursor = page["cursor"]
+            if cursor.split("_")[0] != topic_number:
+                self._is_replaced = True
+                return
             for event in page["events"]:
                 size = len(str(event.get("data", event.get("data_base64"))))
                 self._unfinished[event["partition"], event["offset"]] = size
@@ -186,11 +199,11 @@ class Processor(Member[Session]):
             del self._queues[sequence]
 
     async def _step(self, sequence: Sequence) -> bool:
-        queue, letters = self._queues[sequence], self._letters.by_sequence.get(sequence, {})
-        due = self._letters.next_due(sequence, self._in_order)
-        waits = self._in_order and bool(queue and letters) and min(letters) < queue[0]["offset"]
+        queue, letters = self._queues[sequence], self._letters
+        due = letters.next_due(sequence, self._in_order)
+        waits = self._in_order and bool(queue) and letters.has_before(sequence, queue[0]["offset"])
         finished = []
-        if queue and queue[0]["offset"] in letters:
+        if queue and letters.has(sequence, queue[0]):
             # An event comes again after a crash, although it is a dead letter already.
             finished = [queue.popleft()]
         elif due is not None and not (waits and len(queue) >= QUEUED_BEHIND_LETTERS_MAX):
@@ -198,12 +211,12 @@ class Processor(Member[Session]):
             if letter and await self._attempt(letter["event"], letter["attempts"]):
                 await self._letters.remove(letter["event"])
         elif waits:
-            while queue and queue[0]["offset"] not in letters:
+            while queue and not letters.has(sequence, queue[0]):
                 finished.append(queue.popleft())
-            await self._letters.put(finished, "waiting", 0, "")
+            await letters.put([letters.identified(it) for it in finished], "waiting", 0, "")
         elif queue:
             finished = [queue.popleft()]
-            await self._attempt(finished[0], 0)
+            await self._attempt(letters.identified(finished[0]), 0)
         else:
             return False
         for event in finished:
@@ -232,7 +245,7 @@ class Processor(Member[Session]):
                 await asyncio.wait_for(self._halted.wait(), pause * random.uniform(0.75, 1))
             pause = min(2 * pause, max(self._backoff, BACKOFF_SECONDS_MAX))
         await self._letters.put([event], "failed", earlier_attempts + attempts, text)
-        warn(f"{self._topic}/{event['partition']}:{event['offset']} is a dead letter: {text}")
+        warn(f"{origin_of(event)} is a dead letter: {text}")
         return False
 
     async def _commit_finished(self, committer: Json) -> None:

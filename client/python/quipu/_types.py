@@ -89,6 +89,29 @@ class State(Generic[S]):
     version: int
 
 
+@dataclass(frozen=True)
+class Ancestor:
+    """An earlier topic that a later one was restored or recovered from."""
+
+    id: str
+    as_of_ms: int | None
+    """The moment as of which it was restored; `None` if it was recovered."""
+    end_offsets: list[int]
+    """For each partition, both topics have the same records below this offset."""
+
+
+@dataclass(frozen=True)
+class Topic:
+    name: str
+    id: str | None
+    """New for a topic that is created again, restored or recovered. Older nodes don't tell it."""
+    partitions: int
+    replicas: int
+    settings: dict[str, str]
+    ancestors: list[Ancestor]
+    """The nearest first."""
+
+
 def event_of(json: dict[str, Any]) -> Event:
     def text_or_bytes(name: str) -> Any:
         encoded = json.get(f"{name}_base64")

@@ -38,6 +38,7 @@ class Client(Session):
     _http: aiohttp.ClientSession | None = None
 
     create_topic = _method(_calls.create_topic)
+    describe_topic = _method(_calls.describe_topic)
     erase = _method(_calls.erase)
     append = _method(_calls.append)
     append_atomic = _method(_calls.append_atomic)

@@ -35,6 +35,11 @@ struct Event {
     topic: String,
     partition: u32,
     offset: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    topic_id: Option<String>,
+    /// The letter's key, if that is not the plain origin.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    origin: Option<String>,
     key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key_base64: Option<String>,
@@ -72,11 +77,21 @@ pub(super) fn origin(record: &ConsumedRecord) -> String {
     format!("{}/{}:{}", record.topic, record.partition, record.offset)
 }
 
+/// The key of a letter whose plain origin was taken by a letter of another record.
+pub(super) fn origin_with_id(record: &ConsumedRecord, topic_id: &str) -> String {
+    format!("{}@{topic_id}", origin(record))
+}
+
 /// Only a new letter needs the `reader` of its record.
 pub(super) fn record(letter: &DeadLetter, reader: &EventReader) -> AppendRecord {
     let DeadLetter { record, status, attempts, error, stored_event, .. } = letter;
     let stored = stored_event.clone().and_then(|it| RawValue::from_string(it).ok());
-    let new = || to_raw_value(&Event::of(record, reader)).expect("its keys are text");
+    let new = || {
+        let origin = Some(letter.origin()).filter(|key| *key != origin(record));
+        let event =
+            Event { topic_id: letter.topic_id.clone(), origin, ..Event::of(record, reader) };
+        to_raw_value(&event).expect("its keys are text")
+    };
     let data = Letter {
         status: status.name().to_owned(),
         attempts: *attempts,
@@ -84,12 +99,12 @@ pub(super) fn record(letter: &DeadLetter, reader: &EventReader) -> AppendRecord 
         event: stored.unwrap_or_else(new),
     };
     let data = serde_json::to_vec(&data).expect("its keys are text");
-    let event = NewEvent::new("/dead-letters", "quipu.dead-letter").subject(origin(record));
+    let event = NewEvent::new("/dead-letters", "quipu.dead-letter").subject(letter.origin());
     record.caused(event.json(data)).into()
 }
 
-pub(super) fn tombstone(record: &ConsumedRecord) -> AppendRecord {
-    AppendRecord { key: Some(origin(record).into()), ..AppendRecord::default() }
+pub(super) fn tombstone(letter: &DeadLetter) -> AppendRecord {
+    AppendRecord { key: Some(letter.origin().into()), ..AppendRecord::default() }
 }
 
 /// Reads a record of the topic; `None` if it is no dead letter.
@@ -98,14 +113,19 @@ pub(super) fn letter(stored: &ConsumedRecord) -> Option<DeadLetter> {
         serde_json::from_slice(stored.value.as_ref()?).ok()?;
     let statuses = [DeadLetterStatus::Failed, DeadLetterStatus::Waiting, DeadLetterStatus::Retry];
     let status = statuses.into_iter().find(|known| known.name() == status)?;
-    let record = serde_json::from_str::<Event>(event.get()).ok()?.into_record()?;
-    let is_own = stored.key.as_deref() == Some(origin(&record).as_bytes());
+    let mut parsed = serde_json::from_str::<Event>(event.get()).ok()?;
+    let (topic_id, key) = (parsed.topic_id.take(), parsed.origin.take());
+    let record = parsed.into_record()?;
+    let origin = key.unwrap_or_else(|| origin(&record));
+    let is_own = stored.key.as_deref() == Some(origin.as_bytes());
     is_own.then_some(DeadLetter {
         record,
         status,
         attempts,
         error,
         written_at_ms: stored.timestamp_ms,
+        topic_id,
+        origin,
         stored_event: Some(event.get().to_owned()),
     })
 }
@@ -283,6 +303,7 @@ mod tests {
                 attempts: 3,
                 error: "no stock".to_owned(),
                 written_at_ms: 5,
+                topic_id: Some("5c1f".to_owned()),
                 ..DeadLetter::new(original, DeadLetterStatus::Failed)
             };
             let read = letter(&stored(record(&failed, &EventReader::default()))).unwrap();

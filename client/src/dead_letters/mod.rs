@@ -43,6 +43,11 @@ pub struct DeadLetter {
     pub error: String,
     /// When the letter was last written, in milliseconds since 1970.
     pub written_at_ms: i64,
+    /// The id of the topic to which the record was first appended; see [`Lineage`](crate::Lineage).
+    /// `None` in a letter of an earlier release.
+    pub topic_id: Option<String>,
+    /// Its key in the topic of the letters.
+    pub(crate) origin: String,
     /// The event's JSON as its first writer stored it, which a rewrite keeps.
     pub(crate) stored_event: Option<String>,
 }
@@ -144,7 +149,7 @@ impl DeadLetters {
     /// # Errors
     /// If an append fails. Some of the letters may be removed even so.
     pub async fn remove(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
-        let tombstones = letters.iter().map(|letter| format::tombstone(&letter.record));
+        let tombstones = letters.iter().map(format::tombstone);
         self.write(tombstones.collect()).await
     }
 
@@ -229,14 +234,23 @@ impl DeadLetters {
 
 impl DeadLetter {
     pub(crate) fn new(record: ConsumedRecord, status: DeadLetterStatus) -> DeadLetter {
-        let error = String::new();
-        DeadLetter { record, status, attempts: 0, error, written_at_ms: 0, stored_event: None }
+        DeadLetter {
+            origin: format::origin(&record),
+            record,
+            status,
+            attempts: 0,
+            error: String::new(),
+            written_at_ms: 0,
+            topic_id: None,
+            stored_event: None,
+        }
     }
 
-    /// Returns where the record came from, as `TOPIC/PARTITION:OFFSET`. This identifies the letter.
+    /// Returns where the record came from, as `TOPIC/PARTITION:OFFSET`. This identifies the letter,
+    /// so `@TOPIC_ID` follows if a letter of an earlier topic had that name already.
     #[must_use]
     pub fn origin(&self) -> String {
-        format::origin(&self.record)
+        self.origin.clone()
     }
 
     fn position(&self) -> (&str, u32, u64) {

@@ -17,6 +17,7 @@ import type {
 import { type Commit, consume, type ConsumeOptions, type Handler } from "./group.js";
 import { type ProcessOptions, Processor } from "./handlers.js";
 import { stringifyJson } from "./json.js";
+import { describeTopic, type Topic } from "./topic.js";
 import { type Call, type ClientOptions, LONG_POLL_MS, Transport } from "./transport.js";
 
 export type Key = string | Uint8Array;
@@ -92,6 +93,11 @@ export class Client {
     } catch (error) {
       if (!(error instanceof QuipuError && error.code === "TOPIC_EXISTS")) throw error;
     }
+  }
+
+  /** Returns a topic's id and settings, and what it was restored or recovered from. */
+  describeTopic(name: string): Promise<Topic> {
+    return describeTopic(this.#transport, name);
   }
 
   /** Appends events once, those of one key atomically. */

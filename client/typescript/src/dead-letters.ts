@@ -1,10 +1,14 @@
 // A group's dead letters (docs/formats/dead-letters.md), and what a member remembers of them. It
 // learns only by reading their topic, so it sees its own writes and an operator's in order.
+//
+// A letter is *lost* if its topic no longer has its event, because it was restored or created again.
+// Such a letter stands for no event that is read now, and holds none up.
 
 import { segment, uuid } from "./encoding.js";
 import { QuipuError } from "./errors.js";
 import type { CloudEvent, EventJson } from "./events.js";
 import { parseJson, stringifyJson } from "./json.js";
+import { firstTopicId, type Topic } from "./topic.js";
 import type { Call, Transport } from "./transport.js";
 
 export interface Letter {
@@ -20,19 +24,27 @@ export interface PageJson {
   more: boolean;
 }
 
-/** A letter's status, and its offset in the topic of the dead letters. */
 interface Stored {
+  origin: string;
   status: Letter["status"];
+  /** Of its event. */
   offset: number;
+  /** Its offset in the topic of the dead letters. */
+  storedAt: number;
+  topicId?: string;
+  /** Recognizes its event if there is no topic id, as in letters of earlier releases. */
+  content: number;
 }
 
 export const TOPIC_SUFFIX = ".dead-letters";
 const APPEND_CHARACTERS = 1 << 20;
 
 export class DeadLetters {
-  /** The letters by the offsets of their events. */
-  readonly bySequence = new Map<string, Map<number, Stored>>();
-  readonly #origins = new Map<string | null, [string, number]>();
+  /** The topic whose events the member reads. */
+  described?: Topic;
+  /** The letters by their origins. */
+  readonly bySequence = new Map<string, Map<string, Stored>>();
+  readonly #origins = new Map<string, string>();
   readonly #path: string;
   #cursor?: string;
   #reading = Promise.resolve();
@@ -66,29 +78,47 @@ export class DeadLetters {
     return (this.#reading = this.#reading.then(read, read));
   }
 
-  /** The offset of the sequence's first letter; `Infinity` if it has none. */
-  first(sequence: string, status?: Letter["status"]): number {
-    let first = Infinity;
-    for (const [offset, stored] of this.bySequence.get(sequence) ?? []) {
-      if (offset < first && (status ?? stored.status) === stored.status) first = offset;
-    }
-    return first;
+  /** Adds what a new letter needs to tell its event from others that had its offset. */
+  identified(event: EventJson): EventJson {
+    const topic_id = this.#firstTopicId(event.partition, event.offset);
+    const origin = originOf(event);
+    // Earlier releases read only letters with the plain origin, so that is used if it is free.
+    const key = this.#origins.has(origin) && { origin: `${origin}@${topic_id ?? ""}` };
+    return { ...event, ...(topic_id && { topic_id }), ...key };
   }
 
-  /** The offset of the sequence's next event to handle again; `Infinity` if there is none. */
-  nextDue(sequence: string, inOrder: boolean): number {
-    const first = this.first(sequence);
-    if (this.bySequence.get(sequence)?.get(first)?.status !== "failed") return first;
-    return inOrder ? Infinity : this.first(sequence, "retry");
+  /** Whether an event that was read is a dead letter. */
+  has(sequence: string, event: EventJson): boolean {
+    const letters = this.bySequence.get(sequence);
+    if (!letters) return false;
+    const [origin, id] = [originOf(event), this.#firstTopicId(event.partition, event.offset)];
+    return [letters.get(origin), letters.get(`${origin}@${id ?? ""}`)].some((it) =>
+      it?.topicId && id ? it.topicId === id : it && it.content === contentOf(event),
+    );
+  }
+
+  hasBefore(sequence: string, offset: number): boolean {
+    return this.#split(sequence).current.some((it) => it.offset < offset);
+  }
+
+  /** The sequence's next letter to handle. */
+  nextDue(sequence: string, inOrder: boolean): Stored | undefined {
+    const dueOf = (own: Stored[], ahead: Stored[]) => {
+      const first = firstOf(own);
+      if (first && first.status !== "failed" && ahead.every((it) => it.offset >= first.offset))
+        return first;
+      return inOrder ? undefined : firstOf(own.filter((it) => it.status === "retry"));
+    };
+    const { current, lost } = this.#split(sequence);
+    // A lost letter keeps its place behind the earlier ones that a restore has kept.
+    return dueOf(current, []) ?? dueOf(lost, current);
   }
 
   /** Returns nothing if the letter has been replaced or erased. */
-  async get(sequence: string, offset: number): Promise<Letter | undefined> {
-    const letters = this.bySequence.get(sequence);
-    const stored = letters?.get(offset);
-    const [record] = (await this.#read({ from: stored?.offset, limit: 1 })).events;
-    if (record && record.offset === stored?.offset) return letterOf(record);
-    if (letters?.get(offset) === stored) letters?.delete(offset);
+  async get(sequence: string, stored: Stored): Promise<Letter | undefined> {
+    const [record] = (await this.#read({ from: stored.storedAt, limit: 1 })).events;
+    if (record && record.offset === stored.storedAt) return letterOf(record);
+    if (this.bySequence.get(sequence)?.get(stored.origin) === stored) this.#forget(stored.origin);
   }
 
   /** An event instead of a letter removes its letter. */
@@ -102,17 +132,38 @@ export class DeadLetters {
   }
 
   #apply(record: EventJson): void {
-    const [known = "", knownOffset = 0] = this.#origins.get(record.key) ?? [];
-    this.#origins.delete(record.key);
-    this.bySequence.get(known)?.delete(knownOffset);
-    if (!this.bySequence.get(known)?.size) this.bySequence.delete(known);
+    const origin = record.key ?? "";
+    this.#forget(origin);
     const letter = letterOf(record);
     if (letter?.event.topic !== this.topic) return;
-    const sequence = sequenceOf(letter.event);
-    this.#origins.set(record.key, [sequence, letter.event.offset]);
-    const letters = this.bySequence.get(sequence) ?? new Map<number, Stored>();
-    letters.set(letter.event.offset, { status: letter.status, offset: record.offset });
-    this.bySequence.set(sequence, letters);
+    const { status, event } = letter;
+    const sequence = sequenceOf(event);
+    this.#origins.set(origin, sequence);
+    const letters = this.bySequence.get(sequence) ?? new Map<string, Stored>();
+    const identity = { topicId: event.topic_id, content: contentOf(event) };
+    const place = { offset: event.offset, storedAt: record.offset };
+    this.bySequence.set(sequence, letters.set(origin, { origin, status, ...place, ...identity }));
+  }
+
+  #forget(origin: string): void {
+    const sequence = this.#origins.get(origin) ?? "";
+    this.#origins.delete(origin);
+    this.bySequence.get(sequence)?.delete(origin);
+    if (!this.bySequence.get(sequence)?.size) this.bySequence.delete(sequence);
+  }
+
+  #firstTopicId(partition: number, offset: number): string | null {
+    return this.described ? firstTopicId(this.described, partition, offset) : null;
+  }
+
+  /** The sequence's letters whose events the topic has, and the lost ones. */
+  #split(sequence: string): { current: Stored[]; lost: Stored[] } {
+    const [current, lost]: [Stored[], Stored[]] = [[], []];
+    for (const it of this.bySequence.get(sequence)?.values() ?? []) {
+      const id = this.#firstTopicId(parseInt(sequence), it.offset);
+      (it.topicId && id && it.topicId !== id ? lost : current).push(it);
+    }
+    return { current, lost };
   }
 }
 
@@ -128,8 +179,9 @@ export function sequenceOf({ partition, key, key_base64, offset }: EventJson): s
   return `${partition} ${JSON.stringify(key ?? [key_base64 ?? offset])}`;
 }
 
-export function originOf({ topic, partition, offset }: EventJson): string {
-  return `${topic}/${partition}:${offset}`;
+/** The key of its letter. */
+export function originOf({ origin, topic, partition, offset }: EventJson): string {
+  return origin ?? `${topic}/${partition}:${offset}`;
 }
 
 /** Returns nothing for a tombstone, or a record that is no dead letter. */
@@ -158,6 +210,22 @@ export function* appendsOf(letters: (Letter | EventJson)[]): Generator<Call> {
       headers: { "content-type": type, "idempotency-key": uuid() },
     };
   }
+}
+
+function firstOf(letters: Stored[]): Stored | undefined {
+  let first: Stored | undefined;
+  for (const it of letters) if (!first || it.offset < first.offset) first = it;
+  return first;
+}
+
+/** The FNV-1a hash of what tells two events at one offset apart. */
+function contentOf({ id, time, data, data_base64 }: EventJson): number {
+  const text = JSON.stringify([id, time, data, data_base64], (_, it: unknown) =>
+    typeof it === "bigint" ? `${it}` : it,
+  );
+  let hash = 0x811c9dc5;
+  for (let at = 0; at < text.length; at++) hash = Math.imul(hash ^ text.charCodeAt(at), 0x1000193);
+  return hash;
 }
 
 function lineOf(letter: Letter | EventJson): string {

@@ -9,6 +9,7 @@ import { PermanentError, QuipuError } from "./errors.js";
 import { type Event, type EventJson, eventOf, position } from "./events.js";
 import { commit, type ConsumeOptions } from "./group.js";
 import { stringifyJson } from "./json.js";
+import { describeTopic } from "./topic.js";
 import type { Transport } from "./transport.js";
 
 export interface ProcessOptions extends ConsumeOptions {
@@ -52,6 +53,8 @@ export class Processor<Data> {
   readonly #member: string;
   #halt = new AbortController();
   #failure?: { error: unknown };
+  /** The topic was restored or created again since the positions were read. */
+  #isReplaced = false;
   /** The next offset to read, and the sizes of the unfinished events before it. */
   #positions = new Map<number, number>();
   #committed = new Map<number, number>();
@@ -103,6 +106,8 @@ export class Processor<Data> {
   /** Works until the assignment may change. */
   async #serveAssignment(): Promise<void> {
     const { signal, sessionTimeoutMs, inOrder } = this.#options;
+    this.letters.described = await describeTopic(this.transport, this.topic);
+    this.#isReplaced = false;
     const committer = await this.#heartbeat();
     const group = await this.#describe();
     const hasChanged = async () =>
@@ -128,12 +133,12 @@ export class Processor<Data> {
     try {
       while (!signal?.aborted) {
         for (const sequence of this.letters.bySequence.keys()) {
-          const isDue = this.letters.nextDue(sequence, inOrder) < Infinity;
+          const isDue = this.letters.nextDue(sequence, inOrder) !== undefined;
           if (isDue && this.#positions.has(parseInt(sequence))) this.#enqueue(sequence, []);
         }
         await this.#pause(Math.min(TICK_MS, sessionTimeoutMs / 3));
-        if (this.#failure || signal?.aborted || membersOf(await this.#describe()) !== members)
-          break;
+        if (this.#failure || this.#isReplaced || signal?.aborted) break;
+        if (membersOf(await this.#describe()) !== members) break;
         await this.#commitFinished(committer);
         if (await hasChanged()) break;
         await this.letters.refresh();
@@ -142,7 +147,7 @@ export class Processor<Data> {
       signal?.removeEventListener("abort", halt);
       halt();
       await Promise.all(this.#tasks);
-      await this.#commitFinished(committer);
+      if (!this.#isReplaced) await this.#commitFinished(committer);
     }
     if (this.#failure) throw this.#failure.error;
   }
@@ -157,15 +162,20 @@ export class Processor<Data> {
       return this.transport.call<PageJson>("GET", path, { query, waitMs, signal });
     };
     // A cursor is the topic's number, and each partition with its offset.
-    let cursor = `${parseInt((await read({ from: "latest", limit: 1 })).cursor)}`;
+    const topicNumber = parseInt((await read({ from: "latest", limit: 1 })).cursor);
+    const { id } = await describeTopic(this.transport, this.topic);
+    this.#isReplaced = id !== this.letters.described?.id;
+    let cursor = `${topicNumber}`;
     this.#positions.forEach((offset, partition) => (cursor += `_${partition}.${offset}`));
-    while (!signal.aborted) {
+    while (!signal.aborted && !this.#isReplaced) {
       const characters = [...this.#unfinished.values()].reduce((sum, size) => sum + size, 0);
       if (this.#unfinished.size >= UNFINISHED_MAX || characters >= UNFINISHED_CHARACTERS_MAX) {
         await this.#pause(20);
         continue;
       }
       const page = await read({ cursor }, 5_000);
+      this.#isReplaced = parseInt(page.cursor) !== topicNumber;
+      if (this.#isReplaced) return;
       for (const event of page.events) {
         this.#unfinished.set(event, sizeOf(event.data ?? event.data_base64));
         this.#enqueue(sequenceOf(event), [event]);
@@ -196,12 +206,12 @@ export class Processor<Data> {
   /** Starts the sequence's next step, which returns the events that it has finished. */
   #step(sequence: string, queue: EventJson[]): Promise<EventJson[]> | undefined {
     const { inOrder } = this.#options;
-    const isLetter = ({ offset }: EventJson) => this.letters.bySequence.get(sequence)?.has(offset);
+    const isLetter = (event: EventJson) => this.letters.has(sequence, event);
     const [next, due] = [queue[0], this.letters.nextDue(sequence, inOrder)];
-    const waits = inOrder && next && this.letters.first(sequence) < next.offset;
+    const waits = inOrder && next && this.letters.hasBefore(sequence, next.offset);
     // An event comes again after a crash, although it is a dead letter already.
     if (next && isLetter(next)) return Promise.resolve(queue.splice(0, 1));
-    if (due < Infinity && !(waits && queue.length >= QUEUED_BEHIND_LETTERS_MAX)) {
+    if (due && !(waits && queue.length >= QUEUED_BEHIND_LETTERS_MAX)) {
       return this.letters.get(sequence, due).then(async (letter) => {
         const isHandled = letter && (await this.#attempt(letter.event, letter.attempts));
         if (isHandled) await this.letters.write([letter.event]);
@@ -215,11 +225,11 @@ export class Processor<Data> {
         status: "waiting" as const,
         attempts: 0,
         error: "",
-        event,
+        event: this.letters.identified(event),
       }));
       return this.letters.write(letters).then(() => events);
     }
-    return next && this.#attempt(queue.shift()!, 0).then(() => [next]);
+    return next && this.#attempt(this.letters.identified(queue.shift()!), 0).then(() => [next]);
   }
 
   /** Returns whether the handler has succeeded. If not, the event is a dead letter. */

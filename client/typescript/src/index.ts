@@ -22,4 +22,5 @@ export type { Commit, ConsumeOptions, Handler } from "./group.js";
 export type { ProcessOptions } from "./handlers.js";
 export { parseJson, stringifyJson } from "./json.js";
 export { Repository } from "./repository.js";
+export type { Ancestor, Topic } from "./topic.js";
 export type { ClientOptions } from "./transport.js";

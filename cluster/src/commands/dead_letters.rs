@@ -145,7 +145,7 @@ fn show(global: &GlobalArgs, letter: &DeadLetter) -> anyhow::Result<()> {
         RecordFormat::Json.print(record, None, &mut printed)?;
         return print_json(&json!({
             "origin": letter.origin(), "status": status.name(), "attempts": attempts,
-            "error": error, "written_at_ms": written_at_ms,
+            "error": error, "written_at_ms": written_at_ms, "topic_id": letter.topic_id,
             "record": serde_json::from_slice::<&RawValue>(&printed)?,
         }));
     }

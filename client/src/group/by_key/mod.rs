@@ -7,6 +7,7 @@ mod config;
 mod schedule;
 mod worker;
 
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tokio::time::{sleep, sleep_until};
 
 use self::schedule::Schedule;
 use self::worker::Worker;
+use super::membership::text_of_id;
 use super::process::Work;
 use super::{GroupConsumeError, GroupConsumer, next_batch};
 use crate::dead_letters::Index;
@@ -59,6 +61,27 @@ impl GroupConsumer {
         W: Future<Output = Result<(), E>>,
         E: Into<HandlerError>,
     {
+        self.process_by_key_with_topic_id(config, stop, |record, _| handle(record)).await
+    }
+
+    /// Like [`GroupConsumer::process_by_key`], but `handle` also gets the id of the topic to which
+    /// the record was [first appended](crate::Lineage::first_topic_id). With the partition and the
+    /// offset, that recognizes a repeat across restores. Only a dead letter of an earlier release
+    /// has none.
+    ///
+    /// # Errors
+    /// As [`GroupConsumer::process_by_key`].
+    pub async fn process_by_key_with_topic_id<H, W, E>(
+        &mut self,
+        config: HandlerConfig,
+        stop: impl Future<Output = ()>,
+        handle: H,
+    ) -> Result<(), ProcessByKeyError>
+    where
+        H: Fn(ConsumedRecord, Option<String>) -> W,
+        W: Future<Output = Result<(), E>>,
+        E: Into<HandlerError>,
+    {
         let index = Index::new(self.client.dead_letters(&self.config.group));
         let in_order = config.after_failure == AfterFailure::Wait;
         let permits = Semaphore::new(config.at_once.clamp(1, Semaphore::MAX_PERMITS));
@@ -66,7 +89,7 @@ impl GroupConsumer {
         let (mut schedule, mut jobs) = (Schedule::new(&index, in_order), FuturesUnordered::new());
         // The earlier owner of a partition may have written dead letters, so nothing starts until
         // the index was refreshed AFTER the partition was assigned.
-        let mut refresh = refreshed(&index, Duration::ZERO, true).boxed();
+        let mut refresh = refreshed(&index, self.topic_ids(), Duration::ZERO, true).boxed();
         let (mut has_topic, mut is_fresh) = (false, false);
         let mut stop = pin!(stop);
         let mut ending: Option<Result<(), ProcessByKeyError>> = None;
@@ -93,8 +116,10 @@ impl GroupConsumer {
                 }
             }
             if self.current.keys().filter(|assigned| schedule.own(assigned)).count() > 0 {
-                (refresh, is_fresh) =
-                    (refreshed(&index, Duration::ZERO, !has_topic).boxed(), false);
+                (refresh, is_fresh) = (
+                    refreshed(&index, self.topic_ids(), Duration::ZERO, !has_topic).boxed(),
+                    false,
+                );
             }
             let takes = is_fresh && ending.is_none() && schedule.has_room();
             tokio::select! {
@@ -113,7 +138,7 @@ impl GroupConsumer {
                         Err(error) if error.retriable() => tracing::debug!(%error, "read again"),
                         Err(error) => drop(ending.get_or_insert(Err(error.into()))),
                     }
-                    refresh = refreshed(&index, REFRESH_EVERY, !has_topic).boxed();
+                    refresh = refreshed(&index, self.topic_ids(), REFRESH_EVERY, !has_topic).boxed();
                 }
                 batch = next_batch(&mut self.consumer), if takes => match batch {
                     Ok(records) => {
@@ -164,6 +189,12 @@ impl GroupConsumer {
         true
     }
 
+    /// The assigned topics, with the ids under which they are read.
+    fn topic_ids(&self) -> BTreeMap<String, Option<String>> {
+        let ids = BTreeMap::from_iter(self.current.iter().map(|(it, id)| (&it.topic, id)));
+        ids.into_iter().map(|(topic, id)| (topic.clone(), text_of_id(id))).collect()
+    }
+
     /// Does the part of [`GroupConsumer::reconcile`] that gives no partition up.
     fn commit_meanwhile(&mut self) -> Result<(), GroupConsumeError> {
         self.commit_what_is_due();
@@ -171,10 +202,18 @@ impl GroupConsumer {
     }
 }
 
-async fn refreshed(index: &Index, pause: Duration, creates: bool) -> Result<(), DeadLetterError> {
+async fn refreshed(
+    index: &Index,
+    topic_ids: BTreeMap<String, Option<String>>,
+    pause: Duration,
+    creates: bool,
+) -> Result<(), DeadLetterError> {
     sleep(pause).await;
     if creates {
         index.topic.create().await?;
+    }
+    for (topic, id) in topic_ids {
+        index.follow(&topic, id.as_deref()).await?;
     }
     index.refresh().await
 }

@@ -109,7 +109,7 @@ impl<'a> Schedule<'a> {
         let queue = partition.queues.get_mut(&sequence)?;
         // A record comes again after a crash, although it is a dead letter already.
         let mut stored = Vec::new();
-        while let Some(record) = queue.pop_front_if(|it| index.has(&sequence, it.offset)) {
+        while let Some(record) = queue.pop_front_if(|it| index.has(&sequence, it)) {
             stored.push(record.offset);
         }
         for bytes in finished.iter().chain(&stored).filter_map(|it| partition.unfinished.remove(it))
@@ -125,7 +125,7 @@ impl<'a> Schedule<'a> {
                 Some(Step::HandleLetter(at))
             }
             _ if waits => {
-                let is_new = |it: &&ConsumedRecord| !index.has(&sequence, it.offset);
+                let is_new = |it: &&ConsumedRecord| !index.has(&sequence, it);
                 Some(Step::Store(queue.drain(..queue.iter().take_while(is_new).count()).collect()))
             }
             _ => queue.pop_front().map(Step::Handle),

@@ -30,7 +30,7 @@ enum Interruption {
 
 impl<H, W, E> Worker<'_, H>
 where
-    H: Fn(ConsumedRecord) -> W,
+    H: Fn(ConsumedRecord, Option<String>) -> W,
     W: Future<Output = Result<(), E>>,
     E: Into<HandlerError>,
 {
@@ -55,7 +55,7 @@ where
         let finished = match step {
             Step::Handle(record) => {
                 let offset = record.offset;
-                let letter = DeadLetter::new(record, DeadLetterStatus::Failed);
+                let letter = self.index.letter(record, DeadLetterStatus::Failed);
                 let Some(failed) = self.attempt(letter, is_halted).await? else {
                     return Ok(vec![offset]);
                 };
@@ -76,7 +76,7 @@ where
                 Vec::new()
             }
             Step::Store(records) => {
-                let waiting = |record| DeadLetter::new(record, DeadLetterStatus::Waiting);
+                let waiting = |record| self.index.letter(record, DeadLetterStatus::Waiting);
                 let letters = Vec::from_iter(records.into_iter().map(waiting));
                 persist(|| topic.put(&letters), is_halted).await?;
                 letters.iter().map(|letter| letter.record.offset).collect()
@@ -96,8 +96,8 @@ where
         let (mut failures, mut backoff) = (0, self.config.backoff.initial);
         let error = loop {
             let permit = unless_halted(self.permits.acquire(), is_halted).await?;
-            let record = letter.record.clone();
-            let call = async { (self.handle)(record).await.map_err(Into::into) };
+            let (record, topic_id) = (letter.record.clone(), letter.topic_id.clone());
+            let call = async { (self.handle)(record, topic_id).await.map_err(Into::into) };
             let Err(HandlerError(failure)) = letter.record.as_cause().during(call).await else {
                 return Ok(None);
             };
