@@ -41,7 +41,7 @@ pub(super) async fn run(global: &GlobalArgs, args: RulesArgs) -> anyhow::Result<
         let flow = measured.unwrap_or_else(|| Flow::of(&rules));
         return if is_json(global) { print_json(&flow) } else { print(flow.mermaid().as_bytes()) };
     }
-    let client = connect(global).await?;
+    let mut client = connect(global).await?;
     let mut interrupts = Interrupts::with_grace_period(exec::GRACE_PERIOD)?;
     let options = RunOptions {
         client: format!("quipu run, process {}", std::process::id()),
@@ -49,9 +49,19 @@ pub(super) async fn run(global: &GlobalArgs, args: RulesArgs) -> anyhow::Result<
         session_timeout: args.session,
         report: Arc::new(|line| note(&text(Some(line.as_bytes())))),
     };
-    let ran = quipu_rules::run(client, rules.into(), options, interrupts.next());
-    // A signal is a service's usual end, so it is a success.
-    Box::pin(ran).await.map_err(in_file)
+    let rules = Arc::new(rules);
+    loop {
+        let ran =
+            quipu_rules::run(client.clone(), rules.clone(), options.clone(), interrupts.next());
+        let successor =
+            quipu_rules::successor(&client, &rules, || async { connect(global).await.ok() });
+        client = tokio::select! {
+            // A signal is a service's usual end, so it is a success.
+            ended = Box::pin(ran) => return ended.map_err(in_file),
+            new = Box::pin(successor) => new,
+        };
+        note("the cluster was restored or recovered; the rules go on from its checkpoints");
+    }
 }
 
 async fn dry_run(global: &GlobalArgs, args: &RulesArgs, rules: &Rules) -> anyhow::Result<()> {

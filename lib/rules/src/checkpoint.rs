@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use quipu_client::{
-    AtomicAppend, Client, Code, ErrorCode, GroupError, ProduceRecord, ReadKeyOptions,
+    AtomicAppend, Client, Code, ErrorCode, GroupError, Lineage, ProduceRecord, ReadKeyOptions,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -15,6 +15,10 @@ use crate::engine::Progress;
 use crate::engine::output::json_bytes;
 use crate::error::RunError;
 use crate::rule::{Rule, Rules};
+
+/// A checkpoint has its offsets for a topic and its nearest ancestors, so that it also fits another
+/// restore of one of those. More would only make every commit larger.
+const TOPIC_IDS_MAX: usize = 4;
 
 /// A key of the topic, and the version at which it was last read or written.
 pub(crate) struct Versioned {
@@ -42,6 +46,49 @@ pub(crate) struct Checkpoint {
     pub(crate) keys: usize,
     /// By topic id and partition. The rule's group has them too, but those can expire.
     pub(crate) offsets: BTreeMap<String, u64>,
+}
+
+/// Where a task goes on in a partition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resume {
+    /// Where the rule starts.
+    Start,
+    At(u64),
+    /// Somebody has set its group back to this offset.
+    Rewound(u64),
+    /// The topic was restored or recovered, and the task has read this many offsets that are lost.
+    /// The group's offset is of another moment than the task's state, and must be replaced.
+    Restored {
+        offset: u64,
+        lost_count: u64,
+    },
+}
+
+impl Checkpoint {
+    pub(crate) fn set_offset(&mut self, lineage: &Lineage, partition: u32, offset: u64) {
+        let ends = lineage.ends(partition).take(TOPIC_IDS_MAX);
+        self.offsets.extend(ends.map(|(id, end)| (offset_key(id, partition), offset.min(end))));
+    }
+
+    /// `committed` is the offset of the rule's group.
+    pub(crate) fn resume(
+        &self,
+        lineage: &Lineage,
+        partition: u32,
+        committed: Option<u64>,
+    ) -> Resume {
+        let stored = lineage
+            .ends(partition)
+            .find_map(|(id, end)| Some((id, *self.offsets.get(&offset_key(id, partition))?, end)));
+        match (stored, committed) {
+            (Some((id, offset, end)), _) if id != lineage.topic_id => {
+                Resume::Restored { offset: offset.min(end), lost_count: offset.saturating_sub(end) }
+            }
+            (Some((_, stored, _)), Some(offset)) if offset < stored => Resume::Rewound(offset),
+            (_, Some(offset)) | (Some((_, offset, _)), None) => Resume::At(offset),
+            (None, None) => Resume::Start,
+        }
+    }
 }
 
 impl Versioned {
@@ -121,4 +168,49 @@ async fn has_runners(client: &Client, rules: &Rules) -> Result<bool, GroupError>
 
 pub(crate) fn task_key(rule: &Rule, number: u32) -> String {
     format!("{}/{number}", rule.name)
+}
+
+fn offset_key(topic_id: &str, partition: u32) -> String {
+    format!("{topic_id}/{partition}")
+}
+
+#[cfg(test)]
+mod tests {
+    use quipu_client::Ancestor;
+
+    use super::*;
+
+    fn restored(id: &str, end: u64) -> Lineage {
+        Lineage::new(id, vec![Ancestor::new("old", Some(1), vec![end])])
+    }
+
+    fn at(lineage: &Lineage, offset: u64) -> Checkpoint {
+        let mut checkpoint = Checkpoint::default();
+        checkpoint.set_offset(lineage, 0, offset);
+        checkpoint
+    }
+
+    #[test]
+    fn the_group_decides_unless_the_topic_was_restored() {
+        let old = Lineage::new("old", Vec::new());
+        let checkpoint = at(&old, 7);
+        assert_eq!(checkpoint.offsets, [("old/0".to_owned(), 7)].into());
+        let resumed = [None, Some(9), Some(2)].map(|group| checkpoint.resume(&old, 0, group));
+        assert_eq!(resumed, [Resume::At(7), Resume::At(9), Resume::Rewound(2)]);
+        for group in [None, Some(2), Some(7)] {
+            let resumed = [9, 5].map(|end| checkpoint.resume(&restored("new", end), 0, group));
+            let expected = [(7, 0), (5, 2)];
+            assert_eq!(
+                resumed,
+                expected.map(|(offset, lost_count)| Resume::Restored { offset, lost_count })
+            );
+        }
+        assert_eq!(checkpoint.resume(&Lineage::new("other", Vec::new()), 0, None), Resume::Start);
+    }
+
+    #[test]
+    fn a_checkpoint_fits_a_second_restore_of_the_same_topic() {
+        let resumed = at(&restored("first", 5), 8).resume(&restored("second", 7), 0, Some(1));
+        assert_eq!(resumed, Resume::Restored { offset: 5, lost_count: 0 });
+    }
 }

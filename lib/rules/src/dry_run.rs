@@ -121,7 +121,9 @@ impl<'a> DryRun<'a> {
             let time_ms = checked_time(&event(), self.now_ms);
             engine.advance(reached_ms);
             while engine.fire_next(i64::MIN) {}
-            engine.apply(Input { topic, event: &event() }, time_ms);
+            // Offsets are not unique here: outputs don't follow the records that their topic has.
+            let topic_id = &engine.progress.counts.read.to_string();
+            engine.apply(Input { topic, topic_id, event: &event() }, time_ms);
             engine.store.take_changes(|_, _| {});
         }
     }
@@ -172,7 +174,8 @@ impl History {
             };
             for partition in topic.partitions.iter().map(|it| it.partition) {
                 let offsets = client.list_offsets(name, partition, Position::Earliest).await?;
-                starts.push(GroupOffset::new(name, partition, offsets.offset));
+                let start = GroupOffset::new(name, partition, offsets.offset);
+                starts.push((topic.topic_id.clone(), start));
                 ends.push(offsets.high_watermark);
             }
         }

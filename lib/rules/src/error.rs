@@ -30,13 +30,20 @@ pub enum RunError {
     Foreign { topic: String, offset: u64 },
     #[error("this file gives rule {rule} other tasks, so the earlier runners must stop first")]
     EarlierRunners { rule: String },
+    #[error("topic {topic} was restored or created again")]
+    Replaced { topic: String },
     #[error("rule {rule}")]
     Rule { rule: String, source: Box<RunError> },
 }
 
 impl RunError {
     pub(crate) fn may_pass(&self) -> bool {
-        matches!(self, RunError::Cluster { may_pass: true, .. } | RunError::EarlierRunners { .. })
+        matches!(
+            self,
+            RunError::Cluster { may_pass: true, .. }
+                | RunError::EarlierRunners { .. }
+                | RunError::Replaced { .. }
+        )
     }
 }
 
@@ -46,6 +53,9 @@ fn may_pass(code: Code, outcome: Outcome, retriable: bool) -> bool {
         Code::Server(ErrorCode::KeyVersionConflict | ErrorCode::OffsetRegression) => true,
         // The runner has started before its cluster, or while the nodes lack their volumes.
         Code::Server(ErrorCode::NotInitialized) => true,
+        // A topic that the runner has found at its start was deleted, perhaps to be restored.
+        Code::Server(ErrorCode::UnknownTopic | ErrorCode::UnknownPartition) => true,
+        Code::Server(ErrorCode::OffsetOutOfRange | ErrorCode::OffsetBeyondEnd) => true,
         // A topic's limit was lowered, which the runner reads again within seconds.
         Code::Server(ErrorCode::BatchTooLarge) => true,
         Code::Server(ErrorCode::GroupInstanceFenced) => false,

@@ -47,6 +47,8 @@ pub(crate) enum Order {
 
 struct Partition {
     topic: String,
+    /// The offsets belong to the topic with this id.
+    topic_id: String,
     number: u32,
     /// Where the next fetch begins.
     next_offset: u64,
@@ -74,8 +76,10 @@ impl Order {
 }
 
 impl Inputs {
-    pub(crate) fn new(client: Client, starts: Vec<GroupOffset>, order: Order) -> Inputs {
-        let partition = |start: GroupOffset| Partition {
+    /// Each start comes with the id of its topic.
+    pub(crate) fn new(client: Client, starts: Vec<(String, GroupOffset)>, order: Order) -> Inputs {
+        let partition = |(topic_id, start): (String, GroupOffset)| Partition {
+            topic_id,
             topic: start.topic,
             number: start.partition,
             next_offset: start.offset,
@@ -164,12 +168,17 @@ impl Partition {
     async fn fetch(&mut self, round: &Round<'_>) -> Result<u64, ReadError> {
         let Round { client, ref options, began_ms, order, .. } = *round;
         let began_at = Instant::now();
-        let fetch =
-            client.fetch_batches((&self.topic, self.number), self.next_offset, options.clone());
+        let (id, source) = (&self.topic_id, (self.topic.as_str(), self.number));
+        let fetch = client.fetch_batches_of(id, source, self.next_offset, options.clone());
         let fetched = match Box::pin(fetch).await {
-            Err(ReadError::OffsetOutOfRange { log_start_offset, .. })
+            Err(error @ ReadError::OffsetOutOfRange { log_start_offset, .. })
                 if self.next_offset < log_start_offset =>
             {
+                // The start may be that of another topic, to which this offset does not apply.
+                let described = Box::pin(client.admin().describe_topic(&self.topic)).await;
+                if described.is_ok_and(|topic| topic.topic_id != *id) {
+                    return Err(error);
+                }
                 let missed = log_start_offset - self.next_offset;
                 self.next_offset = log_start_offset;
                 return Ok(missed);

@@ -7,6 +7,7 @@
 //! - `task` runs an engine on some partitions, which `inputs` merges, and commits its results with
 //!   a `checkpoint`. `webhook` runs the rules that call a service.
 //! - `runner` shares the tasks with the other runners, by the `topics` that it has described.
+//!   `successor` finds their cluster again after a restore or a recovery.
 //! - `dry_run` plays rules without a cluster, and `flow` draws them.
 
 mod append_time;
@@ -20,6 +21,7 @@ mod inputs;
 mod queue;
 mod rule;
 mod runner;
+mod successor;
 mod task;
 mod topics;
 mod webhook;
@@ -30,3 +32,4 @@ pub use error::{FileError, RunError};
 pub use flow::Flow;
 pub use rule::Rules;
 pub use runner::{RunOptions, run};
+pub use successor::successor;

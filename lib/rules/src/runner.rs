@@ -52,6 +52,8 @@ pub(crate) struct Context {
     pub(crate) rules: Arc<Rules>,
     pub(crate) topics: Topics,
     pub(crate) options: RunOptions,
+    /// Has the topics described again before that is due.
+    outdated: Arc<Notify>,
     clock: Clock,
     /// When each rule first started.
     started_ms: BTreeMap<String, i64>,
@@ -121,7 +123,7 @@ async fn run_tasks(
     member: &mut GroupConsumer,
     reassigned: &Notify,
 ) -> Result<Infallible, RunError> {
-    let mut running = Running::default();
+    let (mut running, outdated) = (Running::default(), context.outdated.clone());
     let mut describe = interval_at(Instant::now() + DESCRIBE_EVERY, DESCRIBE_EVERY);
     describe.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -133,6 +135,7 @@ async fn run_tasks(
                     return Err(error);
                 }
             }
+            () = outdated.notified() => describe.reset_immediately(),
             _ = describe.tick() => {
                 let described = Topics::describe(&context.client, &context.rules);
                 if let Ok(Ok(topics)) = timeout(DESCRIBE_WITHIN, described).await
@@ -183,6 +186,9 @@ async fn keep_running(context: Arc<Context>, rule: Arc<Rule>, number: u32) -> Ru
         if !error.may_pass() {
             return of_rule(&rule, error);
         }
+        if matches!(error, RunError::Replaced { .. }) {
+            context.outdated.notify_one();
+        }
         context.warn(&rule, &format!("task {number} starts again from its last commit: {error}"));
         sleep(RESTART_PAUSE).await;
     }
@@ -205,8 +211,8 @@ impl Context {
             }
             sleep(RESTART_PAUSE).await;
         };
-        let warned_at = Arc::default();
-        Ok(Context { client, rules, topics, options, clock, started_ms, warned_at })
+        let (outdated, warned_at) = Default::default();
+        Ok(Context { client, rules, topics, options, outdated, clock, started_ms, warned_at })
     }
 
     pub(crate) fn now_ms(&self) -> i64 {
@@ -219,11 +225,6 @@ impl Context {
             true => Position::EntryTime(self.started_ms[&rule.name].unsigned_abs()),
             false => Position::Earliest,
         }
-    }
-
-    /// Names a partition in a checkpoint. A topic that is created again has another id.
-    pub(crate) fn offset_key(&self, topic: &str, partition: u32) -> String {
-        format!("{}/{partition}", self.topics.get(topic).id)
     }
 
     pub(crate) fn group_config(

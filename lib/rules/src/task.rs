@@ -15,7 +15,7 @@ use quipu_client::{
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::checkpoint::{Checkpoint, Versioned, task_key};
+use crate::checkpoint::{Checkpoint, Resume, Versioned, task_key};
 use crate::engine::Engine;
 use crate::engine::output::{Input, size_bytes};
 use crate::engine::store::{Entry, NEVER};
@@ -122,22 +122,52 @@ impl Task<'_> {
     ) -> Result<(Task<'a>, Inputs), RunError> {
         let Context { client, rules, topics, .. } = context;
         let (topic, key) = (rules.tasks_topic(), task_key(rule, number));
-        let id_seed = xxh3_64(format!("{}/{key}", topics.get(&topic).id).as_bytes());
+        let own = &topics.get(&topic).lineage;
+        let first_id = own.ancestors.last().map_or(&own.topic_id, |it| &it.topic_id);
+        let id_seed = xxh3_64(format!("{first_id}/{key}").as_bytes());
         let (mut fence, checkpoint) = Versioned::read(client, topic, key.clone()).await?;
-        let checkpoint: Checkpoint = checkpoint.unwrap_or_default();
+        let mut checkpoint: Checkpoint = checkpoint.unwrap_or_default();
         fence.write(client, &checkpoint, AtomicAppend::new()).await?;
 
         let mut partitions = topics.inputs(rule);
         partitions.retain(|it| !rule.is_partitioned() || it.partition == number);
-        let committed = group_offsets(context, rule, &partitions).await?;
-        let mut starts = Vec::new();
+        let mut committed = group_offsets(context, rule, &partitions).await?;
+        // AFTER the offsets were read, which apply to whichever topic has the name.
+        Box::pin(topics.check_inputs(client, rule)).await?;
+        let (mut starts, mut ahead, mut is_restored) = (Vec::new(), Vec::new(), false);
         for TopicPartition { topic, partition } in partitions {
-            let stored = checkpoint.offsets.get(&context.offset_key(&topic, partition)).copied();
-            let offset = match offset_in(&committed, &topic, partition).or(stored) {
-                Some(offset) => offset,
-                None => client.list_offsets(&topic, partition, context.start(rule)).await?.offset,
+            let lineage = &topics.get(&topic).lineage;
+            let group_offset = offset_in(&committed, &topic, partition);
+            let offset = match checkpoint.resume(lineage, partition, group_offset) {
+                Resume::Start => {
+                    client.list_offsets(&topic, partition, context.start(rule)).await?.offset
+                }
+                Resume::At(offset) => offset,
+                Resume::Rewound(offset) => {
+                    checkpoint.progress.rewinds += 1;
+                    offset
+                }
+                Resume::Restored { offset, lost_count } => {
+                    is_restored = true;
+                    if group_offset > Some(offset) {
+                        ahead.push(GroupOffset::new(&topic, partition, offset));
+                    }
+                    if lost_count > 0 {
+                        (context.options.report)(&format!(
+                            "rule {}: {topic}/{partition} has lost {lost_count} offsets that it \
+                             had read; it goes on at offset {offset}",
+                            rule.name
+                        ));
+                    }
+                    offset
+                }
             };
-            starts.push(GroupOffset::new(topic, partition, offset));
+            starts.push((lineage.topic_id.clone(), GroupOffset::new(topic, partition, offset)));
+        }
+        if !ahead.is_empty() {
+            // A transaction can't move a group back.
+            committed.retain(|it| offset_in(&ahead, &it.topic, it.partition).is_none());
+            Box::pin(client.groups().reset(&rule.group, ahead)).await?;
         }
         let engine = Engine::new(rule.clone(), checkpoint.progress, topics.limits(rule), id_seed);
         let (slot, committed_at, outputs) =
@@ -153,7 +183,12 @@ impl Task<'_> {
                 context.warn(rule, &format!("its topic has the state of {found} keys, not {had}"));
             }
         }
-        Ok((task, Inputs::new(client.clone(), starts, Order::of(rule))))
+        let inputs = Inputs::new(client.clone(), starts, Order::of(rule));
+        if is_restored {
+            // At once, because a seek is ignored for as long as the checkpoint names an ancestor.
+            Box::pin(task.write(&inputs)).await?;
+        }
+        Ok((task, inputs))
     }
 
     async fn restore(&mut self) -> Result<(), RunError> {
@@ -182,7 +217,9 @@ impl Task<'_> {
         while let Some((at, topic, next)) = inputs.peek() {
             self.engine.advance(next.times().reached_ms);
             if !self.engine.fire_next(i64::MIN) {
-                self.engine.apply(Input { topic, event: &next.event() }, next.times().own_ms);
+                let (event, lineage) = (&next.event(), &self.context.topics.get(topic).lineage);
+                let topic_id = lineage.first_topic_id(event.partition, event.record.offset);
+                self.engine.apply(Input { topic, topic_id, event }, next.times().own_ms);
                 inputs.pop(at);
             }
             self.collect(inputs).await?;
@@ -229,10 +266,11 @@ impl Task<'_> {
     }
 
     async fn commit(&mut self, inputs: &Inputs) -> Result<(), RunError> {
-        if !self.has_changes(inputs) {
-            return Ok(());
-        }
-        let Context { client, rules, .. } = self.context;
+        if self.has_changes(inputs) { self.write(inputs).await } else { Ok(()) }
+    }
+
+    async fn write(&mut self, inputs: &Inputs) -> Result<(), RunError> {
+        let Context { client, rules, topics, .. } = self.context;
         let (rule, positions, moved) =
             (self.engine.rule.clone(), inputs.positions(), self.moved(inputs));
         let outputs = std::mem::take(&mut self.outputs).records;
@@ -262,13 +300,14 @@ impl Task<'_> {
         if !moved.is_empty() {
             append = append.commit(&rule.group, None, moved);
         }
-        let keyed =
-            |it: &GroupOffset| (self.context.offset_key(&it.topic, it.partition), it.offset);
-        let checkpoint = Checkpoint {
+        let mut checkpoint = Checkpoint {
             progress: self.engine.progress.clone(),
             keys: self.engine.store.len(),
-            offsets: positions.iter().map(keyed).collect(),
+            ..Checkpoint::default()
         };
+        for it in &positions {
+            checkpoint.set_offset(&topics.get(&it.topic).lineage, it.partition, it.offset);
+        }
         self.fence.write(client, &checkpoint, append).await?;
         (self.committed, self.committed_at) = (positions, Instant::now());
         if let Some(error) = self.engine.last_error.take() {

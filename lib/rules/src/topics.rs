@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quipu_client::{AdminError, Client, Code, ErrorCode, NewTopic, Topic, TopicPartition};
+use quipu_client::{AdminError, Client, Code, ErrorCode, Lineage, NewTopic, Topic, TopicPartition};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::engine::Limits;
@@ -21,7 +21,7 @@ pub(crate) struct Topics(BTreeMap<String, Described>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Described {
-    pub(crate) id: String,
+    pub(crate) lineage: Lineage,
     pub(crate) partition_count: u32,
     batch_bytes_max: usize,
     is_compacted: bool,
@@ -46,8 +46,8 @@ impl Topics {
 
     pub(crate) async fn describe(client: &Client, rules: &Rules) -> Result<Topics, RunError> {
         let mut topics = Topics::describe_all(client, rules, |_| true).await?;
-        let tasks = client.admin().describe_topic(&rules.tasks_topic()).await?;
-        topics.0.insert(tasks.name.clone(), tasks.into());
+        let tasks = client.admin().describe_with_lineage(&rules.tasks_topic()).await?;
+        topics.0.insert(rules.tasks_topic(), tasks.into());
         Ok(topics)
     }
 
@@ -63,7 +63,7 @@ impl Topics {
                 if !is_wanted(name) || topics.contains_key(name) {
                     continue;
                 }
-                let topic = match client.admin().describe_topic(name).await {
+                let topic = match client.admin().describe_with_lineage(name).await {
                     Err(AdminError::UnknownTopic { .. }) => {
                         let cause = format!(
                             "there is no topic {name}; `quipu topic create {name}` makes it"
@@ -83,6 +83,18 @@ impl Topics {
 
     pub(crate) fn get(&self, name: &str) -> &Described {
         &self.0[name]
+    }
+
+    /// Checks that the rule's inputs were not created again or restored since they were described.
+    pub(crate) async fn check_inputs(&self, client: &Client, rule: &Rule) -> Result<(), RunError> {
+        for name in &rule.from {
+            if client.admin().describe_topic(name).await?.topic_id
+                != self.get(name).lineage.topic_id
+            {
+                return Err(RunError::Replaced { topic: name.clone() });
+            }
+        }
+        Ok(())
     }
 
     /// Returns all partitions that the rule reads.
@@ -113,14 +125,14 @@ impl Topics {
     }
 }
 
-impl From<Topic> for Described {
-    fn from(topic: Topic) -> Described {
+impl From<(Topic, Lineage)> for Described {
+    fn from((topic, lineage): (Topic, Lineage)) -> Described {
         let setting = |name| topic.configs.get(name).map_or("", String::as_str);
         Described {
             partition_count: topic.partitions.len().try_into().unwrap_or(u32::MAX),
             batch_bytes_max: setting("max.batch.bytes").parse().unwrap_or(1 << 20),
             is_compacted: setting("cleanup.policy").contains("compact"),
-            id: topic.topic_id,
+            lineage,
         }
     }
 }

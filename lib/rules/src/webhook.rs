@@ -115,8 +115,10 @@ impl Caller {
         let mut consumer = context.client.group_consumer(config)?;
         let (report, name) = (context.options.report.clone(), rule.name.clone());
         consumer.on_missed(move |missed| report(&format!("rule {name}: {missed}")));
-        let handle = |record| self.deliver(context, rule, webhook, record);
-        let ended = Box::pin(consumer.process_by_key(webhook.handler.clone(), stop, handle)).await;
+        let handle = |record, topic_id| self.deliver(context, rule, webhook, record, topic_id);
+        let ended =
+            Box::pin(consumer.process_by_key_with_topic_id(webhook.handler.clone(), stop, handle))
+                .await;
         consumer.leave().await;
         Ok(ended?)
     }
@@ -127,6 +129,7 @@ impl Caller {
         rule: &Rule,
         webhook: &Webhook,
         record: ConsumedRecord,
+        topic_id: Option<String>,
     ) -> Result<(), HandlerError> {
         let ConsumedRecord { topic, partition, offset, .. } = &record;
         let reader = match Box::pin(context.client.event_reader(topic, [&record])).await {
@@ -134,9 +137,11 @@ impl Caller {
             reader => reader?,
         };
         // Every attempt has the same id, by which the service recognizes a repeat.
-        let id = format!("{}/{}:{offset}", rule.group, context.offset_key(topic, *partition));
+        let known = || context.topics.get(topic).lineage.first_topic_id(*partition, *offset);
+        let topic_id = topic_id.as_deref().unwrap_or_else(known);
+        let id = format!("{}/{topic_id}/{partition}:{offset}", rule.group);
         let id = xxh3_128(id.as_bytes());
-        let body = body(rule, Input { topic, event: &reader.event(&record) }, id);
+        let body = body(rule, Input { topic, topic_id, event: &reader.event(&record) }, id);
         let Some(body) = body.map_err(HandlerError::permanent)? else { return Ok(()) };
 
         let admitted = self.gate.lock().admit(Instant::now(), id, webhook);

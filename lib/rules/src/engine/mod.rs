@@ -21,7 +21,7 @@ use quipu_client::ProduceRecord;
 use quipu_event::{Attribute, Event};
 use serde::{Deserialize, Serialize};
 use serde_json::Value as Json;
-use xxhash_rust::xxh3::xxh3_128_with_seed;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use self::output::{Cause, Draft, Input, size_bytes, text_of};
 use self::store::Store;
@@ -46,6 +46,11 @@ pub(crate) struct Engine {
     pub(crate) limits: Limits,
     /// Differs between all tasks, so that their outputs have different ids.
     id_seed: u64,
+    /// Names the event or timer that is being applied. The ids of its outputs follow from this, so
+    /// they are the same if a restore makes the rule apply it again.
+    trigger: [u64; 3],
+    /// How many outputs that has had.
+    output_count: u64,
 }
 
 /// What the topics of the outputs accept.
@@ -63,6 +68,9 @@ pub(crate) struct Progress {
     /// The rule's time: that, or later if a timer has fired while its topics were silent.
     pub(crate) time_ms: Option<i64>,
     pub(crate) counts: Counts,
+    /// How often its group was set back. Events that are read again have outputs with new ids.
+    #[serde(default)]
+    pub(crate) rewinds: u64,
 }
 
 /// What a rule has done since its first start.
@@ -96,8 +104,19 @@ impl From<String> for Rejection {
 
 impl Engine {
     pub(crate) fn new(rule: Arc<Rule>, progress: Progress, limits: Limits, id_seed: u64) -> Engine {
-        let (store, outputs, applied) = Default::default();
-        Engine { rule, store, progress, outputs, last_error: None, applied, limits, id_seed }
+        let (store, outputs, applied, trigger, output_count) = Default::default();
+        Engine {
+            rule,
+            store,
+            progress,
+            outputs,
+            last_error: None,
+            applied,
+            limits,
+            id_seed,
+            trigger,
+            output_count,
+        }
     }
 
     /// Moves the time to that of the next event, which the caller has limited to its append's.
@@ -114,6 +133,8 @@ impl Engine {
         let timer = self.store.next_timer().filter(|(due_ms, _)| *due_ms <= until_ms);
         let Some((due_ms, key)) = timer.map(|(ms, key)| (ms, key.to_vec())) else { return false };
         self.progress.time_ms = self.progress.time_ms.max(Some(due_ms));
+        let state = self.store.get(&key).map_or(0, |entry| xxh3_64(&entry.value));
+        (self.trigger, self.output_count) = ([xxh3_64(&key), state, due_ms.cast_unsigned()], 0);
         self.fire(&key);
         true
     }
@@ -121,6 +142,9 @@ impl Engine {
     /// `time_ms` is the event's [`checked_time`].
     pub(crate) fn apply(&mut self, input: Input<'_, '_>, time_ms: Option<i64>) {
         self.progress.counts.read += 1;
+        let (partition, offset) = (input.event.partition.into(), input.event.record.offset);
+        self.trigger = [xxh3_64(input.topic_id.as_bytes()), partition, offset];
+        self.output_count = 0;
         if let Err(rejection) = self.try_apply(input, time_ms) {
             let mut copy = Draft::copy(input);
             copy.set("ce_origin", input.origin());
@@ -149,9 +173,8 @@ impl Engine {
     }
 
     fn emit(&mut self, draft: Draft) -> Result<(), String> {
-        let output = &self.rule.output;
-        let record =
-            draft.finish(&self.rule, output.event_type.as_ref(), self.next_id(), &output.to);
+        let (id, output) = (self.next_id(), &self.rule.output);
+        let record = draft.finish(&self.rule, output.event_type.as_ref(), id, &output.to);
         let (bytes, bytes_max) = (size_bytes(&record), self.limits.record_bytes_max);
         if bytes > bytes_max {
             return Err(format!("its output has {bytes} bytes, and at most {bytes_max} fit"));
@@ -186,9 +209,11 @@ impl Engine {
         self.outputs.push(record);
     }
 
-    fn next_id(&self) -> u128 {
-        let Counts { emitted, late, errors, .. } = self.progress.counts;
-        xxh3_128_with_seed(&(emitted + late + errors).to_be_bytes(), self.id_seed)
+    fn next_id(&mut self) -> u128 {
+        self.output_count += 1;
+        let [first, second, third] = self.trigger;
+        let parts = [first, second, third, self.output_count, self.progress.rewinds];
+        xxh3_128_with_seed(parts.map(u64::to_be_bytes).as_flattened(), self.id_seed)
     }
 }
 

@@ -24,6 +24,8 @@ const OWN_HEADERS: [&str; 6] = [
 #[derive(Clone, Copy)]
 pub(crate) struct Input<'a, 'e> {
     pub(crate) topic: &'a str,
+    /// Of the topic to which it was first appended, which a restore does not change.
+    pub(crate) topic_id: &'a str,
     pub(crate) event: &'a Event<'e>,
 }
 

@@ -41,7 +41,7 @@ fn play(rule: &str, events: &[&str]) -> Vec<String> {
         let time_ms = checked_time(&event, NOW_MS);
         engine.advance(time_ms.min(Some(NOW_MS)));
         while engine.fire_next(i64::MIN) {}
-        engine.apply(Input { topic: "in", event: &event }, time_ms);
+        engine.apply(Input { topic: "in", topic_id: "5c1f", event: &event }, time_ms);
 
         outputs.append(&mut engine.outputs);
         engine.store.take_changes(|key, entry| {
@@ -168,4 +168,25 @@ fn a_violation_leaves_the_state_as_it_was() {
         r#"a 6000 #5 {"from":null,"to":"shipped"}"#,
     ];
     assert_eq!(play(rule, &events), expected);
+}
+
+#[test]
+fn the_id_of_an_output_follows_from_its_record_and_not_from_those_before() {
+    let rules = Rules::parse("name='t'\n[rules.r]\nfrom='in'\nto='out'").unwrap();
+    let limits = Limits { record_bytes_max: 1_000, needs_key: false };
+    let last_id = |rewinds, records: &[(&str, u64)]| {
+        let progress = Progress { rewinds, ..Progress::default() };
+        let mut engine = Engine::new(rules.rules[0].clone(), progress, limits, 0);
+        for &(topic_id, offset) in records {
+            let record = quipu_batch::RecordView { offset, ..Default::default() };
+            engine.apply(Input { topic: "in", topic_id, event: &Event::new(0, record) }, None);
+        }
+        let headers = engine.outputs.pop().unwrap().headers;
+        headers.into_iter().find(|it| it.name == quipu_batch::names::ID).unwrap().value
+    };
+    let id = last_id(0, &[("old", 7)]);
+    assert_eq!(last_id(0, &[("old", 6), ("old", 7)]), id);
+    assert_ne!(last_id(0, &[("new", 7)]), id, "a new record at a reused offset");
+    assert_ne!(last_id(0, &[("old", 8)]), id);
+    assert_ne!(last_id(1, &[("old", 7)]), id, "a seek emits new events");
 }
