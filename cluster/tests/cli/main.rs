@@ -11,6 +11,7 @@ mod event_formats;
 mod events;
 mod files;
 mod handlers;
+mod identity;
 mod integrity;
 mod keys;
 mod local;
