@@ -209,7 +209,7 @@ impl Routing {
         partitions: &[LeaderUpdate],
         now: Instant,
     ) {
-        let known = self.topics.entry(topic.to_owned()).or_insert_with(|| TopicRoute {
+        let new = || TopicRoute {
             id: id.to_owned(),
             leaders: Vec::new(),
             batch_bytes_max: None,
@@ -218,20 +218,11 @@ impl Routing {
             mapping: Arc::default(),
             lineage: Arc::default(),
             learned_at: now,
-        });
+        };
+        let known = self.topics.entry(topic.to_owned()).or_insert_with(new);
         if known.id != id {
             // The topic was recreated, so the cached state is invalid.
-            let id = id.to_owned();
-            *known = TopicRoute {
-                id,
-                leaders: Vec::new(),
-                batch_bytes_max: None,
-                ids_unique: false,
-                is_crc32: false,
-                mapping: Arc::default(),
-                lineage: Arc::default(),
-                learned_at: now,
-            };
+            *known = new();
         }
         known.learned_at = now;
         let count = partitions.iter().filter_map(|update| index_of(update.partition)).max();
@@ -285,10 +276,8 @@ impl Routing {
         }
     }
 
-    /// Returns `None` if [`Routing::topic_id`] does.
     pub(crate) fn lineage(&self, topic: &str) -> Option<Arc<Lineage>> {
-        let lineage = self.topics.get(topic).map(|route| route.lineage.clone());
-        lineage.filter(|lineage| !lineage.topic_id.is_empty())
+        Some(self.topics.get(topic)?.lineage.clone()).filter(|it| !it.topic_id.is_empty())
     }
 
     /// Removes the topic from the cache.

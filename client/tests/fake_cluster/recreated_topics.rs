@@ -147,10 +147,8 @@ async fn a_consumer_that_has_read_lost_records_is_told_and_skips_no_new_one() {
     assert_eq!(values(&mut consumer, 2).await, ["c", "d"]);
     assert_eq!(
         Vec::from_iter(missed.lock().unwrap().iter().map(Missed::to_string)),
-        [
-            "t/0: the topic was restored without offsets 1 to 1, which were read; reading goes on at \
-          offset 1"
-        ]
+        ["t/0: the topic was restored without offsets 1 to 1, which were read; reading goes \
+             on at offset 1"]
     );
 }
 

@@ -1,8 +1,8 @@
 // A group's dead letters (docs/formats/dead-letters.md), and what a member remembers of them. It
 // learns only by reading their topic, so it sees its own writes and an operator's in order.
 //
-// A letter is *lost* if its topic no longer has its event, because it was restored or created again.
-// Such a letter stands for no event that is read now, and holds none up.
+// A letter is *lost* if its topic no longer has its event, because it was restored or created
+// again. Such a letter stands for no event that is read now, and holds none up.
 
 import { segment, uuid } from "./encoding.js";
 import { QuipuError } from "./errors.js";

@@ -62,7 +62,7 @@ fn check(proof: &Proof, earlier: Option<&Head>, key: Option<&[u8]>) -> anyhow::R
         }
         ProofError::Lost { .. } => "records of the earlier head are LOST".to_owned(),
         ProofError::OtherKey { .. } => format!(
-            "the proof does NOT hold, unless you trust {} and give it to `proof check --public-key`",
+            "the proof does NOT hold, unless you trust {} by `proof check --public-key`",
             proof.head.public_key
         ),
         ProofError::Signature { .. }

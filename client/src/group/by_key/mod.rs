@@ -116,10 +116,9 @@ impl GroupConsumer {
                 }
             }
             if self.current.keys().filter(|assigned| schedule.own(assigned)).count() > 0 {
-                (refresh, is_fresh) = (
-                    refreshed(&index, self.topic_ids(), Duration::ZERO, !has_topic).boxed(),
-                    false,
-                );
+                let topic_ids = self.topic_ids();
+                (refresh, is_fresh) =
+                    (refreshed(&index, topic_ids, Duration::ZERO, !has_topic).boxed(), false);
             }
             let takes = is_fresh && ending.is_none() && schedule.has_room();
             tokio::select! {
@@ -138,7 +137,8 @@ impl GroupConsumer {
                         Err(error) if error.retriable() => tracing::debug!(%error, "read again"),
                         Err(error) => drop(ending.get_or_insert(Err(error.into()))),
                     }
-                    refresh = refreshed(&index, self.topic_ids(), REFRESH_EVERY, !has_topic).boxed();
+                    let topic_ids = self.topic_ids();
+                    refresh = refreshed(&index, topic_ids, REFRESH_EVERY, !has_topic).boxed();
                 }
                 batch = next_batch(&mut self.consumer), if takes => match batch {
                     Ok(records) => {
