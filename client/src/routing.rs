@@ -14,6 +14,8 @@ use std::time::Duration;
 use quipu_event::Mapping;
 use tokio::time::Instant;
 
+use crate::lineage::Lineage;
+
 /// How long an unreachable node is not accepted as a leader.
 const AVOIDED_UNREACHABLE: Duration = Duration::from_millis(500);
 /// How long a failed node is tried last, doubling with each further failure. An unresponsive node
@@ -74,6 +76,7 @@ struct TopicRoute {
     ids_unique: bool,
     is_crc32: bool,
     mapping: Arc<Mapping>,
+    lineage: Arc<Lineage>,
     learned_at: Instant,
 }
 
@@ -206,27 +209,20 @@ impl Routing {
         partitions: &[LeaderUpdate],
         now: Instant,
     ) {
-        let known = self.topics.entry(topic.to_owned()).or_insert_with(|| TopicRoute {
+        let new = || TopicRoute {
             id: id.to_owned(),
             leaders: Vec::new(),
             batch_bytes_max: None,
             ids_unique: false,
             is_crc32: false,
             mapping: Arc::default(),
+            lineage: Arc::default(),
             learned_at: now,
-        });
+        };
+        let known = self.topics.entry(topic.to_owned()).or_insert_with(new);
         if known.id != id {
             // The topic was recreated, so the cached state is invalid.
-            let id = id.to_owned();
-            *known = TopicRoute {
-                id,
-                leaders: Vec::new(),
-                batch_bytes_max: None,
-                ids_unique: false,
-                is_crc32: false,
-                mapping: Arc::default(),
-                learned_at: now,
-            };
+            *known = new();
         }
         known.learned_at = now;
         let count = partitions.iter().filter_map(|update| index_of(update.partition)).max();
@@ -272,6 +268,16 @@ impl Routing {
 
     pub(crate) fn mapping(&self, topic: &str) -> Arc<Mapping> {
         self.topics.get(topic).map(|route| route.mapping.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn learn_lineage(&mut self, topic: &str, lineage: Lineage) {
+        if let Some(route) = self.topics.get_mut(topic) {
+            route.lineage = Arc::new(lineage);
+        }
+    }
+
+    pub(crate) fn lineage(&self, topic: &str) -> Option<Arc<Lineage>> {
+        Some(self.topics.get(topic)?.lineage.clone()).filter(|it| !it.topic_id.is_empty())
     }
 
     /// Removes the topic from the cache.
