@@ -6,6 +6,7 @@
 //! whole log, and fetches every group's offsets. If the membership changed, it first waits until
 //! all changes are complete, and then uses the final placement.
 
+mod backup;
 mod demands;
 mod events;
 mod settling;
@@ -66,7 +67,7 @@ pub struct Operator {
     pub event_workload: Option<EventWorkload>,
     pub transactions: Rc<TransactionWorkload>,
     pub compaction: Rc<CompactionWorkload>,
-    pub backup: Rc<BackupWorkload>,
+    pub backup: Option<Rc<BackupWorkload>>,
     pub rules: Rc<RuleWorkload>,
     pub violation_sink: ViolationSink,
 }
@@ -109,8 +110,9 @@ impl Operator {
         require("the end of all transactions", SERVES_WITHIN, final_state).await?;
         let final_state = async || Box::pin(self.compaction.read_final_state(&client)).await;
         require("the end of all erasures", SERVES_WITHIN * 2, final_state).await?;
-        let final_state = async || Box::pin(self.backup.read_final_state(&client)).await;
-        require("a restore of the present", SERVES_WITHIN * 2, final_state).await?;
+        if let Some(workload) = &self.backup {
+            Box::pin(backup::require_all(&client, workload, self.worker.clone())).await?;
+        }
         let final_state = async || Box::pin(self.rules.read_final_state(&client)).await;
         require("the last outputs of rules", SERVES_WITHIN * 2, final_state).await?;
         self.fetch_group_offsets(&client, plan.topic.partitions).await

@@ -4,6 +4,7 @@
 //! code change maps its seed to another plan, and can be shrunk. Choices during the run, such as
 //! message latencies, come from other generators with the same seed.
 
+mod backup;
 mod draw;
 mod schedule;
 mod versions;
@@ -16,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::nemesis::{Fault, FaultPlan, upgrade_scenario};
 use crate::workload::events::EventsPlan;
+pub use backup::{BackupPlan, StoreFault, StoreFaultKind};
 pub use draw::Draw;
 pub use schedule::{FaultChoice, UnknownFaultError};
 pub use versions::{Pair, Side, Versions};
@@ -65,8 +67,8 @@ pub struct Plan {
     pub has_transactions: bool,
     #[serde(default)]
     pub has_compaction: bool,
-    #[serde(default)]
-    pub has_backup: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupPlan>,
     #[serde(default)]
     pub has_rules: bool,
     /// The appends of each such client before it sets `keys=indexed`; with 0 the topic begins so.
@@ -237,7 +239,7 @@ impl Plan {
             aggregates: 0,
             has_transactions: false,
             has_compaction: false,
-            has_backup: false,
+            backup: None,
             has_rules: false,
             appends_before_key_index: 0,
             events: None,

@@ -90,8 +90,8 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
     if plan.has_compaction {
         violations.extend(simulation.compaction.check(&simulation.world, &mut faults));
     }
-    if plan.has_backup {
-        violations.extend(simulation.backup.check(&simulation.world, &mut faults));
+    if let Some(backup) = &simulation.backup {
+        violations.extend(backup.check(&simulation.world, &mut faults));
     }
     if plan.has_rules {
         violations.extend(simulation.rules.check(&mut faults));
@@ -143,7 +143,7 @@ struct Simulation {
     event_workload: Option<EventWorkload>,
     transactions: Rc<TransactionWorkload>,
     compaction: Rc<CompactionWorkload>,
-    backup: Rc<BackupWorkload>,
+    backup: Option<Rc<BackupWorkload>>,
     rules: Rc<RuleWorkload>,
     guests: AccessWorkload,
     /// When the faults were healed.
@@ -168,7 +168,7 @@ impl Simulation {
             healed: None,
             transactions: Rc::default(),
             compaction: Rc::default(),
-            backup: Rc::new(BackupWorkload::new(plan)),
+            backup: plan.backup.as_ref().map(|it| Rc::new(BackupWorkload::new(plan, it))),
             rules: Rc::default(),
         };
         simulation.with_clients(plan)
@@ -275,8 +275,8 @@ impl Simulation {
         if plan.has_compaction {
             all.extend(self.compaction.tasks(|name| workers.new_worker(self, plan, name)));
         }
-        if plan.has_backup {
-            all.extend(self.backup.tasks(|name| workers.new_worker(self, plan, name)));
+        if let Some(backup) = &self.backup {
+            all.extend(backup.tasks(|name| workers.new_worker(self, plan, name)));
         }
         if plan.has_rules {
             all.extend(self.rules.tasks(|name| workers.new_worker(self, plan, name)));
@@ -397,10 +397,12 @@ impl Simulation {
                     break;
                 }
             }
+            self.backup.iter().for_each(|it| it.note_snapshots(&self.world));
             let now = self.world.now();
             let phase = *self.phase.borrow();
             match (&mut nemesis, phase) {
                 (None, Phase::Working) => {
+                    self.backup.iter().for_each(|it| it.note_full_disks(plan, &self.world));
                     let handles = self.handles.clone();
                     let recorder = self.recorder.clone();
                     let new_nemesis = Nemesis::new(plan, now, handles, recorder);

@@ -87,7 +87,13 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("checkpoints_rebuild_replicas", &["checkpoint-differs"]),
     ("removals_have_reasons", &["survivor-changed", "removed-wrongly", "returned", "not-erased"]),
     ("restores_match_history", &["restore-differs", "restore-torn", "restore-unerased"]),
-    ("backups_are_whole", &["backup-damaged"]),
+    ("offered_moments_are_restored", &["moment-refused", "gap-without-cause"]),
+    (
+        "lives_keep_their_records",
+        &["life-differs", "erased-back", "erased-in-copy", "untiered-needs-store", "tiered-lost"],
+    ),
+    ("restores_are_one_step", &["serves-before-offsets", "restore-done-again", "restore-hangs"]),
+    ("backups_are_whole", &["backup-damaged", "backup-not-in-store", "no-new-backup"]),
     ("rules_emit_once", &["rule-output-differs", "runner-ended"]),
     ("metadata_agrees", &["metadata-differ"]),
     ("levels_are_kept", &["finalized-too-early", "refused-wrongly", "used-too-early"]),
@@ -248,6 +254,12 @@ planted_bugs! {
     OrphanDeletedEarly: "backup", ["backups_are_whole", "serves_after_healing"],
         Backup("none"), true;
     RestoreForgetsErasure: "backup", ["restores_match_history"], Backup("none"), true;
+    StoreBelieved: "backup", ["backups_are_whole", "lives_keep_their_records"],
+        Backup("none"), true;
+    UntieredStaysRemote: "backup", ["lives_keep_their_records"], Backup("none"), true;
+    TimeInMemory: "backup", ["offered_moments_are_restored", "lives_keep_their_records"],
+        Backup("power-cut-all"), false;
+    RestoreServesEarly: "backup", ["restores_are_one_step"], Backup("none"), true;
     RestoreTearsTransaction: "backup", ["restores_match_history"], Backup("none"), true;
     RuleOutputsFirst: "rules", ["rules_emit_once"], Rules("crash,slow-disk"), true;
     RuleStateStays: "rules", ["rules_emit_once"], Rules("none"), true;

@@ -34,6 +34,10 @@
 //! | `checkpoints_rebuild_replicas` | a replica built from a checkpoint equals the original |
 //! | `metadata_agrees` | all nodes derive the same metadata from one log |
 //! | `levels_are_kept` | a feature level is used only when all members support it |
+//! | `restores_match_history` | a restored topic has what was committed at its moment |
+//! | `offered_moments_are_restored` | a restore is refused only with a cause |
+//! | `lives_keep_their_records` | records and erasures outlast deletions and restores |
+//! | `restores_are_one_step` | a topic appears with its offsets; a repeat changes nothing |
 //! | `raft_safety` | Raft's safety properties hold inside the nodes |
 //! | `serves_after_healing` | a healed majority serves again within a deadline |
 
@@ -57,7 +61,9 @@ pub mod groups_deliver_everything;
 pub mod layout;
 pub mod levels_are_kept;
 pub mod linearizable_reads;
+pub mod lives_keep_their_records;
 pub mod metadata_agrees;
+pub mod offered_moments_are_restored;
 pub mod offsets_are_dense;
 pub mod one_value_per_offset;
 pub mod producers_are_not_refused;
@@ -66,6 +72,7 @@ pub mod read_records_survive;
 pub mod reads_return_what_was_sent;
 pub mod removals_have_reasons;
 pub mod replicas_agree;
+pub mod restores_are_one_step;
 pub mod restores_match_history;
 pub mod retries_are_written_once;
 pub mod rules_emit_once;

@@ -20,7 +20,7 @@ pub enum Workload {
     Transactions,
     /// They update, delete and erase the keys of a compacted topic, and check proofs.
     Compaction,
-    /// They tier topics into an object store that has faults, and restore one at random moments.
+    /// They tier, delete, erase and restore topics, with an object store that fails and loses data.
     Backup,
     /// They run rules, and are killed.
     Rules,
@@ -40,28 +40,6 @@ impl Workload {
             Workload::Compaction => " --workload compaction",
             Workload::Backup => " --workload backup",
             Workload::Rules => " --workload rules",
-        }
-    }
-}
-
-impl super::Plan {
-    /// Some seeds also compact or have Kafka's transactions, in the tier. Some have exact clocks,
-    /// so that a restore must be exact too.
-    pub(super) fn with_backup(mut self, rng: &mut fastrand::Rng) -> Self {
-        if rng.u8(..3) == 0 {
-            self.nodes.iter_mut().chain(&mut self.spares).for_each(|node| node.clock_offset_ms = 0);
-        }
-        self.producers.truncate(1);
-        let (has_compaction, has_transactions) = (rng.u8(..4) == 0, rng.u8(..10) == 0);
-        let (readers, consumers, committers) = (1, 0, 1);
-        Self {
-            has_backup: true,
-            has_compaction,
-            has_transactions,
-            readers,
-            consumers,
-            committers,
-            ..self
         }
     }
 }

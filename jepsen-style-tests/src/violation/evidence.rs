@@ -3,6 +3,19 @@
 use super::Violation;
 
 impl Violation {
+    /// One violation for each short name, with the first text that it has.
+    pub fn first_of_each_kind(
+        findings: impl IntoIterator<Item = (&'static str, String)>,
+    ) -> Vec<Self> {
+        let mut violations = Vec::<Self>::new();
+        for (kind, what) in findings {
+            if violations.iter().all(|it| it.kind() != kind) {
+                violations.push(Self::Other { kind, what });
+            }
+        }
+        violations
+    }
+
     /// The violation's short name in reports.
     pub fn kind(&self) -> &'static str {
         match self {

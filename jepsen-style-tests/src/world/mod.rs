@@ -275,6 +275,11 @@ impl World {
         self.sim.elapsed()
     }
 
+    /// Milliseconds since 1970, by the true clock.
+    pub fn now_ms(&self) -> u64 {
+        u64::try_from(self.sim.since_epoch().as_millis()).unwrap_or(u64::MAX)
+    }
+
     /// The hosts, in order of node id.
     pub fn nodes(&self) -> &[NodeHost] {
         &self.nodes

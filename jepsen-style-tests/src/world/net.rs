@@ -70,8 +70,8 @@ impl Network for SimulatedNetwork {
         Box::pin(async move { Ok(Socket::new(connect(address, &trace).await?)) })
     }
 
-    fn object_store(&self, _: &str) -> StoreResult<Arc<dyn ObjectStore>> {
-        Ok(Arc::new(SimulatedStore::of_this_world()))
+    fn object_store(&self, url: &str) -> StoreResult<Arc<dyn ObjectStore>> {
+        Ok(Arc::new(SimulatedStore::at(url)))
     }
 }
 

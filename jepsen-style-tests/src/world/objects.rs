@@ -1,6 +1,7 @@
-//! The simulated object store: it delays, fails, goes down, loses answers, and completes uploads
-//! after their failure was reported. A thread has only one world, and so one store.
+//! The simulated object stores: they delay, fail, go down, lose answers, and complete uploads after
+//! their failure was reported. On command they also lose or damage objects, or are unmounted.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,23 +15,33 @@ use node_objects::{ObjectStore, PutMode, StoreError, StoreResult};
 use parking_lot::Mutex;
 
 thread_local! {
-    static STORE: SimulatedStore = SimulatedStore::default();
+    /// By URL. A thread has only one world.
+    static STORES: RefCell<BTreeMap<String, SimulatedStore>> = RefCell::default();
 }
 
 /// Clones are the same store. Without a seed it answers at once.
 #[derive(Clone, Default)]
 pub struct SimulatedStore(Arc<Mutex<State>>);
 
-#[derive(Clone, Default)]
+#[derive(Default)]
 struct State {
-    objects: BTreeMap<String, Bytes>,
+    /// What requests reach.
+    volume: Volume,
+    /// The store's own volume, while an empty one has its place.
+    unmounted: Option<Volume>,
+    is_unreachable: bool,
     rng: Option<fastrand::Rng>,
     /// The requests of a hundred that have a fault.
     fault_percent: u8,
     down_until: Duration,
+    counts: BTreeMap<&'static str, u64>,
+}
+
+#[derive(Default)]
+struct Volume {
+    objects: BTreeMap<String, Bytes>,
     /// Uploads, by the time at which they complete.
     late: Vec<(Duration, String, Bytes, PutMode)>,
-    counts: BTreeMap<&'static str, u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,8 +54,10 @@ enum Fate {
 }
 
 impl SimulatedStore {
-    pub fn of_this_world() -> Self {
-        STORE.with(Self::clone)
+    /// Every URL has a store, which is empty at first.
+    pub fn at(url: &str) -> Self {
+        let url = url.trim_end_matches('/').to_owned();
+        STORES.with_borrow_mut(|stores| stores.entry(url).or_default().clone())
     }
 
     /// Sets the share of requests that have a fault from now on.
@@ -56,13 +69,60 @@ impl SimulatedStore {
     /// The objects of this instant, in a store without delays and faults.
     #[must_use]
     pub fn frozen(&self) -> Self {
-        let objects = self.0.lock().objects.clone();
-        Self(Arc::new(Mutex::new(State { objects, ..State::default() })))
+        let volume = Volume { objects: self.0.lock().volume.objects.clone(), late: Vec::new() };
+        Self(Arc::new(Mutex::new(State { volume, ..State::default() })))
     }
 
-    /// What has happened, by the names of a report.
-    pub fn counts(&self) -> BTreeMap<&'static str, u64> {
-        self.0.lock().counts.clone()
+    /// An unreachable store refuses every request.
+    pub fn set_reachable(&self, is_reachable: bool) {
+        self.0.lock().is_unreachable = !is_reachable;
+    }
+
+    /// Puts an empty volume in the place of its own, as a share's mount point is.
+    pub fn unmount(&self) {
+        let state = &mut *self.0.lock();
+        state.unmounted = Some(std::mem::take(&mut state.volume));
+        state.count("stores unmounted", 1);
+    }
+
+    /// Returns the number of objects that are lost with the empty volume; `None` if it was mounted.
+    pub fn mount(&self) -> Option<usize> {
+        let state = &mut *self.0.lock();
+        let own = state.unmounted.take()?;
+        let lost = std::mem::replace(&mut state.volume, own).objects.len();
+        state.count("objects written to a mount point", lost as u64);
+        Some(lost)
+    }
+
+    /// Of all objects, ascending.
+    pub fn names(&self) -> Vec<String> {
+        self.0.lock().volume.objects.keys().cloned().collect()
+    }
+
+    pub fn lose(&self, name: &str) {
+        let state = &mut *self.0.lock();
+        state.volume.objects.remove(name);
+        state.count("objects lost", 1);
+    }
+
+    /// Flips a bit of an object, or cuts it short.
+    pub fn damage(&self, name: &str, rng: &mut fastrand::Rng) {
+        let state = &mut *self.0.lock();
+        let Some(data) = state.volume.objects.get_mut(name).filter(|it| !it.is_empty()) else {
+            return;
+        };
+        let (mut bytes, position) = (data.to_vec(), rng.usize(..data.len()));
+        match rng.bool() {
+            true => bytes[position] ^= 1 << rng.u8(..8),
+            false => bytes.truncate(position),
+        }
+        *data = bytes.into();
+        state.count("objects damaged", 1);
+    }
+
+    /// What has happened in each store, by the names of a report.
+    pub fn counts() -> Vec<(&'static str, u64)> {
+        STORES.with_borrow(|all| all.values().flat_map(|it| it.0.lock().counts.clone()).collect())
     }
 
     async fn request<T>(
@@ -73,7 +133,7 @@ impl SimulatedStore {
         pause(there).await;
         let result = {
             let state = &mut *self.0.lock();
-            state.complete_late_uploads();
+            state.volume.complete_late_uploads();
             serve(state, fate)
         };
         pause(back).await;
@@ -88,7 +148,9 @@ impl State {
         let mut delays = [(); 2].map(|()| Duration::from_millis(rng.u64(1..15)));
         let long = Duration::from_millis(rng.u64(200..3_000));
         let (fate, name) = match (rng.u8(..100) < self.fault_percent).then(|| rng.u8(..21)) {
-            _ if now() < self.down_until => (Fate::Refused, "requests to a store that is down"),
+            _ if self.is_unreachable || now() < self.down_until => {
+                (Fate::Refused, "requests to a store that is down")
+            }
             None => (Fate::Served, "requests to the store"),
             Some(0) => {
                 self.down_until = now() + long;
@@ -102,10 +164,16 @@ impl State {
                 (Fate::Served, "slow requests to the store")
             }
         };
-        *self.counts.entry(name).or_default() += 1;
+        self.count(name, 1);
         (fate, delays)
     }
 
+    fn count(&mut self, name: &'static str, times: u64) {
+        *self.counts.entry(name).or_default() += times;
+    }
+}
+
+impl Volume {
     fn put(&mut self, name: String, data: Bytes, mode: PutMode) -> StoreResult<()> {
         if mode == PutMode::Create && self.objects.contains_key(&name) {
             return Err(StoreError::Exists(name));
@@ -125,10 +193,10 @@ impl ObjectStore for SimulatedStore {
     fn put(&self, name: &str, parts: Vec<Bytes>, mode: PutMode) -> BoxFuture<'_, StoreResult<()>> {
         let (name, data) = (name.to_owned(), Bytes::from(parts.concat()));
         Box::pin(self.request(move |state, fate| match fate {
-            Fate::Served | Fate::AnswerLost => state.put(name, data, mode),
+            Fate::Served | Fate::AnswerLost => state.volume.put(name, data, mode),
             Fate::Refused => Ok(()),
             Fate::Late(by) => {
-                state.late.push((now() + by, name, data, mode));
+                state.volume.late.push((now() + by, name, data, mode));
                 Ok(())
             }
         }))
@@ -137,7 +205,7 @@ impl ObjectStore for SimulatedStore {
     fn get(&self, name: &str, range: Option<Range<u64>>) -> BoxFuture<'_, StoreResult<Bytes>> {
         let name = name.to_owned();
         Box::pin(self.request(move |state, _| {
-            let data = state.objects.get(&name).ok_or(StoreError::NotFound(name))?;
+            let data = state.volume.objects.get(&name).ok_or(StoreError::NotFound(name))?;
             let at = |position| usize::try_from(position).unwrap_or(usize::MAX).min(data.len());
             Ok(range.map_or(data.clone(), |range| data.slice(at(range.start)..at(range.end))))
         }))
@@ -147,7 +215,7 @@ impl ObjectStore for SimulatedStore {
         let (store, prefix) = (self.clone(), format!("{folder}/"));
         let below = move |state: &mut State, _| {
             Ok(Vec::from_iter(
-                state.objects.keys().rev().filter(|it| it.starts_with(&prefix)).cloned(),
+                state.volume.objects.keys().rev().filter(|it| it.starts_with(&prefix)).cloned(),
             ))
         };
         let names = async move {
@@ -161,8 +229,11 @@ impl ObjectStore for SimulatedStore {
 
     fn folders(&self) -> BoxFuture<'_, StoreResult<Vec<String>>> {
         Box::pin(self.request(|state, _| {
-            let folders =
-                state.objects.keys().filter_map(|name| Some(name.split_once('/')?.0.to_owned()));
+            let folders = state
+                .volume
+                .objects
+                .keys()
+                .filter_map(|name| Some(name.split_once('/')?.0.to_owned()));
             let mut folders = Vec::from_iter(folders);
             folders.dedup();
             Ok(folders)
@@ -172,8 +243,9 @@ impl ObjectStore for SimulatedStore {
     fn delete(&self, names: Vec<String>) -> BoxFuture<'_, StoreResult<()>> {
         Box::pin(self.request(move |state, fate| {
             for name in names.iter().filter(|_| matches!(fate, Fate::Served | Fate::AnswerLost)) {
-                let deleted = state.objects.remove(name).is_some() && name.contains("/segments/");
-                *state.counts.entry("remote segments deleted").or_default() += u64::from(deleted);
+                let deleted =
+                    state.volume.objects.remove(name).is_some() && name.contains("/segments/");
+                state.count("remote segments deleted", u64::from(deleted));
             }
             Ok(())
         }))

@@ -193,8 +193,6 @@ bugs! {
         "a restore ignores the erasures after its moment";
     StoreBelieved: "store-believed",
         "rounds and uploads go on in a store that lacks the last round";
-    FreedUnseen: "freed-unseen",
-        "records leave the nodes although nobody has read their segment back";
     UntieredStaysRemote: "untiered-stays-remote",
         "an erasure or a restore leaves a topic without the tier in the store alone";
     TimeInMemory: "time-in-memory",

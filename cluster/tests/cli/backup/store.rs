@@ -1,6 +1,7 @@
 //! A store that is swapped, emptied or lost, or that loses single objects.
 
 use std::fs;
+use std::path::PathBuf;
 
 use super::{health, tier, with_store};
 use crate::integrity::{search, until};
@@ -67,6 +68,23 @@ fn a_scrub_has_lost_objects_uploaded_again_and_names_the_gap() {
     local.succeed(&["backup", "now"], "");
     local.succeed(&words("restore --topic orders --as copy"), "");
     assert_eq!(local.succeed(&words("read copy --key ada -f %s,"), ""), "MARKED,");
+}
+
+#[test]
+fn records_leave_the_nodes_only_after_their_segment_was_read_back_whole() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, store) = with_store(folder.path(), 1);
+    local.succeed(&words("topic create orders --set checkpoint.ms=1s"), "");
+    local.succeed(&["append", "orders"], "MARKED\n");
+    let is_segment = |path: &PathBuf| path.iter().any(|part| part == "segments");
+    until(|| search(&store, "MARKED").iter().any(is_segment));
+    local.succeed(&["backup", "now"], "");
+    let segment = search(&store, "MARKED").into_iter().find(is_segment).unwrap();
+    let mut bytes = fs::read(&segment).unwrap();
+    bytes[0] ^= 1;
+    fs::write(&segment, bytes).unwrap();
+    tier(&local, "orders");
+    assert_eq!(values(&local, "orders"), "MARKED,");
 }
 
 #[test]

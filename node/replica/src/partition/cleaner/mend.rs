@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use node_backup::{BackupError, check_segment};
 use node_core::blocks::{Placed, RemoteSegment};
-use node_core::zoo::{self, Bug};
 use parking_lot::MutexGuard;
 
 use super::{CleanError, CleanPolicy, pass};
@@ -89,9 +88,6 @@ impl Partition {
 
     /// Proves the store BEFORE the read, so that one which has taken the upload in its place fails.
     pub(super) async fn read_back(&self, segment: &RemoteSegment) -> Result<(), BackupError> {
-        if zoo::is(Bug::FreedUnseen) {
-            return Ok(());
-        }
         let (archive, folder) = (&self.context.archive, segment.name.cluster);
         let store = match folder == archive.folder() {
             true => archive.proven().await?.store,
