@@ -14,6 +14,8 @@ use crate::rule::Rules;
 /// The pause between two checks, and how long each call may take.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const CALL_WITHIN: Duration = Duration::from_secs(3);
+/// The pause until the runner has created its topic, without which no successor is recognized.
+const FIRST_CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// Returns a client of the successor, once there is one. Drop [`run`](crate::run) then, and call it
 /// again. `connect` makes a new client; it is called only while `client` gets no answer.
@@ -24,17 +26,22 @@ where
     let mut known = Lineage::default();
     loop {
         if let Some(lineage) = lineage(client, rules).await {
-            known = lineage;
+            // An old connection may reach the successor for a while, so the first id is kept.
+            if !descends(&lineage, &known) {
+                known = lineage;
+            }
         } else if !known.topic_id.is_empty()
             && let Ok(Some(new)) = timeout(CALL_WITHIN, connect()).await
-            && lineage(&new, rules).await.is_some_and(|it| {
-                it.ancestors.iter().any(|ancestor| ancestor.topic_id == known.topic_id)
-            })
+            && lineage(&new, rules).await.is_some_and(|it| descends(&it, &known))
         {
             return new;
         }
-        sleep(CHECK_EVERY).await;
+        sleep(if known.topic_id.is_empty() { FIRST_CHECK_EVERY } else { CHECK_EVERY }).await;
     }
+}
+
+fn descends(lineage: &Lineage, from: &Lineage) -> bool {
+    lineage.ancestors.iter().any(|ancestor| ancestor.topic_id == from.topic_id)
 }
 
 async fn lineage(client: &Client, rules: &Rules) -> Option<Lineage> {
