@@ -60,7 +60,9 @@ pub(super) async fn run(global: &GlobalArgs, command: TopicCommand) -> anyhow::R
             if sets_keys && is_unchecked && topic.partitions.len() > 1 {
                 note(PARTITIONER_NOTE);
             }
-            let (_, lineage) = client.admin().describe_with_lineage(&topic.name).await?;
+            // The change is made, also if its caller may not describe the topic.
+            let described = client.admin().describe_with_lineage(&topic.name).await;
+            let lineage = described.map(|(_, lineage)| lineage).unwrap_or_default();
             describe(global, &client, &topic, &lineage.ancestors).await
         }
         TopicCommand::Partitions { topic, count } => add_partitions(global, &topic, count).await,

@@ -32,7 +32,7 @@ pub(super) struct Topic {
     /// Not in a list. A topic that is created again, restored or recovered gets a new one.
     #[serde(skip_serializing_if = "Option::is_none")]
     id: Option<String>,
-    /// Not in a list. The topics that it was restored or recovered from, the nearest first.
+    /// Only in a description. The topics that it was restored or recovered from, the nearest first.
     #[serde(skip_serializing_if = "Option::is_none")]
     ancestors: Option<Vec<Ancestor>>,
 }
@@ -124,7 +124,7 @@ pub(super) async fn create_topic(
         configs: topic.settings,
     };
     let created = session.client.admin().create_topic(topic).boxed().await?;
-    Ok((StatusCode::CREATED, described(created, Vec::new())))
+    Ok((StatusCode::CREATED, described(created, None)))
 }
 
 /// Describe a topic.
@@ -136,7 +136,7 @@ pub(super) async fn describe_topic(
 ) -> Reply<Json<Topic>> {
     let (topic, lineage) =
         session.client.admin().describe_with_lineage(&path.topic).boxed().await?;
-    Ok(described(topic, lineage.ancestors))
+    Ok(described(topic, Some(lineage.ancestors)))
 }
 
 /// Change some of a topic's settings.
@@ -147,10 +147,8 @@ pub(super) async fn alter_topic(
     Path(path): Path<TopicPath>,
     Json(change): Json<TopicChange>,
 ) -> Reply<Json<Topic>> {
-    let admin = session.client.admin();
-    let topic = admin.alter_topic(&path.topic, change.settings).boxed().await?;
-    let (_, lineage) = admin.describe_with_lineage(&path.topic).boxed().await?;
-    Ok(described(topic, lineage.ancestors))
+    let altered = session.client.admin().alter_topic(&path.topic, change.settings).boxed().await?;
+    Ok(described(altered, None))
 }
 
 /// Delete a topic and all its events. The header `Quipu-Warning` says if the cluster's backup may
@@ -206,18 +204,21 @@ impl Partition {
     }
 }
 
-fn described(topic: quipu_client::Topic, ancestors: Vec<quipu_client::Ancestor>) -> Json<Topic> {
-    let ancestors = ancestors.into_iter().map(|it| Ancestor {
+fn described(
+    topic: quipu_client::Topic,
+    ancestors: Option<Vec<quipu_client::Ancestor>>,
+) -> Json<Topic> {
+    let ancestor = |it: quipu_client::Ancestor| Ancestor {
         id: it.topic_id,
         as_of_ms: it.as_of_ms,
         end_offsets: it.end_offsets,
-    });
+    };
     Json(Topic {
         name: topic.name,
         partitions: topic.partitions.len(),
         replicas: topic.replication_factor,
         settings: Some(topic.configs),
         id: Some(topic.topic_id),
-        ancestors: Some(ancestors.collect()),
+        ancestors: ancestors.map(|all| all.into_iter().map(ancestor).collect()),
     })
 }
