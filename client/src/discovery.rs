@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::calls::CallPolicy;
 use crate::client::Shared;
+use crate::connections::Channel;
 use crate::connections::Connection;
 use crate::error::{CallError, ErrorCode, Outcome};
 use crate::hedge::{Hedged, first_response};
@@ -117,8 +118,8 @@ impl Shared {
         };
         let Hedged { response, failed, silent } = first_response(nodes, send).await;
         self.suspect(&silent);
-        if let Some(topic) = response {
-            self.learn_topic(&topic);
+        if let Some((topic, lineage)) = response {
+            self.learn_topic(&topic, lineage);
             return Ok(());
         }
         // Prefer a node's own error to a connection error, which is less informative.
@@ -135,7 +136,7 @@ impl Shared {
     }
 
     /// Updates the cache from a node's description of a topic.
-    pub(crate) fn learn_topic(&self, topic: &v1::TopicInfo) {
+    pub(crate) fn learn_topic(&self, topic: &v1::TopicInfo, lineage: Lineage) {
         let updates: Vec<LeaderUpdate> = topic
             .partitions
             .iter()
@@ -148,7 +149,7 @@ impl Shared {
             .collect();
         let mut routing = self.routing();
         routing.learn_topic(&topic.topic, &topic.topic_id, &updates, Instant::now());
-        routing.learn_lineage(&topic.topic, Lineage::of(topic));
+        routing.learn_lineage(&topic.topic, lineage);
         if topic.configs.get("ids").is_some_and(|ids| ids == "unique") {
             routing.learn_unique_ids(&topic.topic);
         }
@@ -167,15 +168,13 @@ impl Shared {
         address: &str,
         topic: &str,
         deadline: Instant,
-    ) -> Result<v1::TopicInfo, CallError> {
-        let request = v1::DescribeTopicRequest { topic: topic.to_owned() };
+    ) -> Result<(v1::TopicInfo, Lineage), CallError> {
         let response = self
             .attempt_at(address, self.metadata_policy(deadline), &|connection| {
-                let request = request.clone();
-                async move { AdminClient::new(connection.channel).describe_topic(request).await }
+                describe_topic(AdminClient::new(connection.channel), topic)
             })
             .await?;
-        response.topic.ok_or_else(|| CallError::bad_response(address, "described no topic"))
+        with_lineage(address, response)
     }
 
     /// Fetches the node list from the first of `addresses` that responds.
@@ -303,4 +302,26 @@ impl Shared {
 /// Marks a routing failure as definite: the call itself has not been sent.
 fn not_sent(error: CallError) -> CallError {
     CallError { outcome: Outcome::Definite, ..error }
+}
+
+/// Describes a topic. Its ancestors take a second call, which few topics need.
+pub(crate) async fn describe_topic(
+    mut admin: AdminClient<Channel>,
+    topic: &str,
+) -> Result<Response<v1::TopicLineage>, Status> {
+    let request = || v1::DescribeTopicRequest { topic: topic.to_owned() };
+    let response = admin.describe_topic(request()).await?;
+    if response.metadata().contains_key(quipu_proto::HAS_ANCESTORS) {
+        return Box::pin(admin.describe_lineage(request())).await;
+    }
+    Ok(response.map(|it| v1::TopicLineage { topic: it.topic, ancestors: Vec::new() }))
+}
+
+pub(crate) fn with_lineage(
+    node: &str,
+    v1::TopicLineage { topic, ancestors }: v1::TopicLineage,
+) -> Result<(v1::TopicInfo, Lineage), CallError> {
+    let topic = topic.ok_or_else(|| CallError::bad_response(node, "described no topic"))?;
+    let lineage = Lineage::of(&topic, &ancestors);
+    Ok((topic, lineage))
 }

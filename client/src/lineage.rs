@@ -63,11 +63,11 @@ impl Lineage {
         other.ends(partition).find_map(|(id, end)| Some(self.shared_end(id, partition)?.min(end)))
     }
 
-    pub(crate) fn of(topic: &v1::TopicInfo) -> Lineage {
+    pub(crate) fn of(topic: &v1::TopicInfo, ancestors: &[v1::TopicAncestor]) -> Lineage {
         let ancestor = |it: &v1::TopicAncestor| {
             Ancestor::new(&it.topic_id, it.as_of_ms, it.end_offsets.clone())
         };
-        Lineage::new(&topic.topic_id, topic.ancestors.iter().map(ancestor).collect())
+        Lineage::new(&topic.topic_id, ancestors.iter().map(ancestor).collect())
     }
 }
 

@@ -57,3 +57,9 @@ impl std::fmt::Debug for v1::CreateTokenResponse {
         f.debug_struct("CreateTokenResponse").field("token", &self.token).finish_non_exhaustive()
     }
 }
+
+/// The header that `DescribeTopic` returns for a restored or recovered topic.
+pub const HAS_ANCESTORS: &str = "quipu-has-ancestors";
+
+/// The header in which a call that has succeeded returns a warning, as UTF-8.
+pub const WARNING: &str = "quipu-warning-bin";

@@ -21,6 +21,7 @@ use tonic::{Response, Status};
 use crate::calls::{CallPolicy, Target};
 use crate::client::Client;
 use crate::connections::Channel;
+use crate::discovery::{describe_topic, with_lineage};
 use crate::error::{AdminError, CallError, Code, ErrorCode, Outcome};
 use crate::lineage::Lineage;
 
@@ -205,7 +206,7 @@ impl Admin {
             })
             .await
             .map_err(|error| about_topic(&topic.name, error))?;
-        self.take_topic(response.topic)
+        self.take_topic(response.topic, true)
     }
 
     /// Lists all topics, sorted by name.
@@ -236,16 +237,13 @@ impl Admin {
     /// # Errors
     /// [`AdminError::UnknownTopic`].
     pub async fn describe_with_lineage(&self, topic: &str) -> Result<(Topic, Lineage), AdminError> {
-        let request = v1::DescribeTopicRequest { topic: topic.to_owned() };
         let response = self
-            .call(Target::Any, Idempotency::Idempotent, |mut admin| {
-                let request = request.clone();
-                async move { admin.describe_topic(request).await }
-            })
+            .call(Target::Any, Idempotency::Idempotent, |admin| describe_topic(admin, topic))
             .await
             .map_err(|error| about_topic(topic, error))?;
-        let lineage = response.topic.as_ref().map(Lineage::of).unwrap_or_default();
-        Ok((self.take_topic(response.topic)?, lineage))
+        let (topic, lineage) = with_lineage("node", response)?;
+        self.client.shared.learn_topic(&topic, lineage.clone());
+        Ok((topic.into(), lineage))
     }
 
     /// Changes the named settings; an empty value restores the default. For a list setting, a name
@@ -268,7 +266,7 @@ impl Admin {
             })
             .await
             .map_err(|error| about_topic(topic, error))?;
-        self.take_topic(response.topic)
+        self.take_topic(response.topic, false)
     }
 
     /// Increases a topic's partition count to `partitions`. This is irreversible, and new records
@@ -286,7 +284,7 @@ impl Admin {
             })
             .await
             .map_err(|error| about_topic(topic, error))?;
-        self.take_topic(response.topic)
+        self.take_topic(response.topic, false)
     }
 
     /// Deletes a topic and all its records. Appends that start after this call returns are
@@ -309,15 +307,20 @@ impl Admin {
         topic: &str,
     ) -> Result<Option<String>, AdminError> {
         let request = v1::DeleteTopicRequest { topic: topic.to_owned() };
-        let deleted = self
+        let warning = self
             .call(Target::Metadata, Idempotency::NotIdempotent, |mut admin| {
                 let request = request.clone();
-                async move { admin.delete_topic(request).await }
+                async move {
+                    let response = admin.delete_topic(request).await?;
+                    let warning = response.metadata().get_bin(quipu_proto::WARNING);
+                    let warning = warning.and_then(|it| it.to_bytes().ok());
+                    Ok(response.map(|_| warning))
+                }
             })
             .await
             .map_err(|error| about_topic(topic, error))?;
         self.client.shared.routing().forget_topic(topic);
-        Ok(Some(deleted.warning).filter(|warning| !warning.is_empty()))
+        Ok(warning.map(|text| String::from_utf8_lossy(&text).into_owned()))
     }
 
     /// Permanently deletes a partition's records below offset `before`, or all of them for `None`.
@@ -424,9 +427,16 @@ impl Admin {
             })
     }
 
-    fn take_topic(&self, topic: Option<v1::TopicInfo>) -> Result<Topic, AdminError> {
-        let topic = topic.ok_or_else(|| CallError::bad_response("node", "described no topic"))?;
-        self.client.shared.learn_topic(&topic);
+    fn take_topic(&self, topic: Option<v1::TopicInfo>, is_new: bool) -> Result<Topic, AdminError> {
+        let (topic, new) = with_lineage("node", v1::TopicLineage { topic, ancestors: Vec::new() })?;
+        let shared = &self.client.shared;
+        let known = shared.routing().lineage(&topic.topic);
+        match known.filter(|known| known.topic_id == topic.topic_id) {
+            Some(known) => shared.learn_topic(&topic, Lineage::clone(&known)),
+            None if is_new => shared.learn_topic(&topic, new),
+            // The response doesn't say whether it has ancestors.
+            None => shared.routing().forget_topic(&topic.topic),
+        }
         Ok(topic.into())
     }
 }

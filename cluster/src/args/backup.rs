@@ -78,7 +78,10 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     pub(crate) quick: bool,
     /// End the running restore, and delete its topics
-    #[arg(long, conflicts_with_all = ["from", "at", "topic", "cluster", "without", "set", "dry_run"])]
+    #[arg(
+        long,
+        conflicts_with_all = ["from", "at", "topic", "cluster", "without", "set", "dry_run"]
+    )]
     pub(crate) cancel: bool,
     /// Don't ask before the old cluster is fenced
     #[arg(long, short)]

@@ -20,9 +20,10 @@ use node_service::error::ApiError;
 
 /// Calls that are exempt from the request quota: discovery of nodes and leaders, for which clients
 /// have short timeouts, and the call that can raise a quota that is too low.
-const WITHOUT_QUOTA: [&str; 3] = [
+const WITHOUT_QUOTA: [&str; 4] = [
     "/quipu.v1.Admin/DescribeCluster",
     "/quipu.v1.Admin/DescribeTopic",
+    "/quipu.v1.Admin/DescribeLineage",
     "/quipu.v1.Access/ChangeAccess",
 ];
 

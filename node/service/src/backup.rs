@@ -16,8 +16,8 @@ use crate::{ApiResult, RequestContext, names, route};
 use node_replica::cluster_node::{ClusterNode, StepError};
 use node_runtime::limits;
 
-const UNFENCE: &str = "use that cluster, or run `quipu backup enable --anew` here if this one should \
-                       go on";
+const UNFENCE: &str =
+    "use that cluster, or run `quipu backup enable --anew` here if this one should go on";
 
 pub fn describe(ctx: &RequestContext) -> ApiResult<BackupStatus> {
     ctx.allow(Operation::Describe, Resource::CLUSTER)?;
@@ -35,17 +35,24 @@ pub async fn back_up(ctx: &RequestContext) -> ApiResult<BackupStatus> {
     visible(ctx, BackupStatus { now_ms, ..node.backup_status() })
 }
 
-/// The caller has checked the permission.
+/// It needs the same permissions as any other change of the store.
 pub async fn begin(ctx: &RequestContext, store: &str) -> ApiResult<BackupStatus> {
     let node = ctx.cluster_node()?;
-    // As for any other change of the store.
-    ctx.allow(Operation::Alter, Resource::CLUSTER)?;
-    check_url(store)?;
-    if store.is_empty() {
-        return Err(ApiError::invalid("store: name the object store"));
-    }
-    node.begin_backup(store).await.map_err(of_step)?;
-    visible(ctx, node.backup_status())
+    ctx.allow(Operation::ClusterAction, Resource::CLUSTER)?;
+    // A URL that is refused may have a login.
+    let checked = check_url(store);
+    let what =
+        format!("begin a backup in {}", checked.as_ref().map_or("an invalid URL", |()| store));
+    let begun = async {
+        checked?;
+        if store.is_empty() {
+            return Err(ApiError::invalid("store: name the object store"));
+        }
+        node.begin_backup(store).await.map_err(of_step)?;
+        visible(ctx, node.backup_status())
+    };
+    ctx.run_audited(Operation::Alter, Resource::CLUSTER, what, ctx.unless_stopped(begun).boxed())
+        .await
 }
 
 /// It can bring back users and any topic, so it needs the permission to change users too.

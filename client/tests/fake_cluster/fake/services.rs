@@ -150,7 +150,6 @@ impl Node {
         v1::TopicInfo {
             topic: name.to_owned(),
             topic_id: topic.id_text(),
-            ancestors: topic.ancestors.clone(),
             replication_factor: 3,
             configs: topic.configs.clone().into_iter().collect(),
             partitions: partitions.collect(),

@@ -25,7 +25,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("ReadStream", "2{ 1=t }", "read topic:t"),
     ("Select FollowSelected Scan", "1{ 1=t } 2=true", "read topic:t"),
     ("ListOffsets", "1=t 3=1", "describe topic:t"),
-    ("DescribeTopic", "1=t", "describe topic:t"),
+    ("DescribeTopic DescribeLineage", "1=t", "describe topic:t"),
     ("CreateTopic", "1=t 2=1", "create topic:t"),
     ("AlterTopic", "1=t 2{ 1=retention.ms 2=7d }", "alter-configs topic:t"),
     ("DescribeClusterSettings", "", "describe-configs cluster"),

@@ -9,13 +9,13 @@ use super::deletion::DeleteOffsets;
 use super::expiry::ExpireOffsets;
 use super::heartbeat::{Heartbeat, TopicUpdate};
 use super::kafka::KafkaHeartbeat;
+use super::leave::{ExpireMembers, LeaveGroup};
 use super::pending::StageOffsets;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{Generation, GroupName, MemberId, TopicName};
 use crate::limits::{
-    COMMIT_OFFSETS_MAX, ENTRY_BYTES_MAX, GROUP_MEMBERS_MAX, OFFSET_METADATA_BYTES_MAX,
-    TRANSACTION_COMMANDS_MAX,
+    COMMIT_OFFSETS_MAX, ENTRY_BYTES_MAX, OFFSET_METADATA_BYTES_MAX, TRANSACTION_COMMANDS_MAX,
 };
 use crate::stamp;
 use crate::time::EntryTime;
@@ -98,29 +98,6 @@ pub enum GroupCommand {
     Stage(StageOffsets),
     /// Sets the offsets of topics that don't serve yet, whether the group has members or not.
     Restore(CommitOffsets),
-}
-
-/// A member leaves its group.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeaveGroup {
-    pub group: GroupName,
-    pub member: MemberId,
-    /// The member will return: a static member keeps its partitions until its session ends. Ignored
-    /// for a member without an instance id.
-    pub stays: bool,
-    /// The leader's clock when it proposed the command.
-    pub time: EntryTime,
-}
-
-/// Members of one group whose sessions have ended.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExpireMembers {
-    pub group: GroupName,
-    /// Each member with the generation it joined in, so that one that has since rejoined stays. At
-    /// most [`GROUP_MEMBERS_MAX`].
-    pub members: Vec<(MemberId, Generation)>,
-    /// The leader's clock when it proposed the command.
-    pub time: EntryTime,
 }
 
 /// Offsets that one group commits together.
@@ -389,45 +366,6 @@ impl GroupCommand {
             return None;
         };
         commit.has_kafka_fields().then_some(commit)
-    }
-}
-
-impl LeaveGroup {
-    fn write(&self, writer: &mut Writer) {
-        writer.u64(self.time.0);
-        self.group.write(writer);
-        self.member.write(writer);
-        writer.bool(self.stays);
-    }
-
-    fn read(reader: &mut Reader) -> Result<LeaveGroup, DecodeError> {
-        Ok(LeaveGroup {
-            time: EntryTime(reader.u64()?),
-            group: GroupName::read(reader)?,
-            member: MemberId::read(reader)?,
-            stays: reader.bool()?,
-        })
-    }
-}
-
-impl ExpireMembers {
-    fn write(&self, writer: &mut Writer) {
-        writer.u64(self.time.0);
-        self.group.write(writer);
-        writer.list(&self.members, GROUP_MEMBERS_MAX, |writer, (member, joined)| {
-            member.write(writer);
-            joined.write(writer);
-        });
-    }
-
-    fn read(reader: &mut Reader) -> Result<ExpireMembers, DecodeError> {
-        Ok(ExpireMembers {
-            time: EntryTime(reader.u64()?),
-            group: GroupName::read(reader)?,
-            members: reader.list(GROUP_MEMBERS_MAX, 4 + 1 + 8, |reader| {
-                Ok((MemberId::read(reader)?, Generation::read(reader)?))
-            })?,
-        })
     }
 }
 

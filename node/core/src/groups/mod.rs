@@ -27,6 +27,7 @@ mod deletion;
 mod expiry;
 mod heartbeat;
 pub mod kafka;
+mod leave;
 mod membership;
 mod outcome;
 mod pending;
@@ -40,9 +41,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::classic::{ClassicGeneration, ClassicGroup};
-pub use self::command::{
-    CommitOffsets, Committer, ExpireMembers, GroupCommand, LeaveGroup, OffsetCommit,
-};
+pub use self::command::{CommitOffsets, Committer, GroupCommand, OffsetCommit};
 use self::commit::offset_bytes;
 pub use self::commit::{GroupOffset, InvalidCommitError, KafkaFields};
 pub use self::consumer_group::{
@@ -52,6 +51,7 @@ pub use self::consumer_group::{
 pub use self::deletion::{DeleteOffsets, MembersSeen};
 pub use self::expiry::{ExpireOffsets, GroupType};
 pub use self::heartbeat::{Heartbeat, InvalidHeartbeatError, TopicFact, TopicUpdate};
+pub use self::leave::{ExpireMembers, LeaveGroup};
 use self::membership::topic_bytes;
 pub use self::membership::{HeartbeatChange, HeartbeatResult};
 pub use self::outcome::GroupOutcome;

@@ -152,9 +152,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::BeginBackupRequest>,
     ) -> Result<Response<v1::BackupStatus>, Status> {
-        let ctx = context_of(&request);
-        let begun = ctx.unless_stopped(backup::begin(&ctx, &request.get_ref().store));
-        run_cluster_action(&request, begun.boxed()).await
+        answer(backup::begin(&context_of(&request), &request.get_ref().store).boxed().await)
     }
 
     async fn describe_integrity(
@@ -216,6 +214,19 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DescribeTopicRequest>,
     ) -> Result<Response<v1::DescribeTopicResponse>, Status> {
+        let v1::TopicLineage { topic, ancestors } =
+            self.describe_lineage(request).await?.into_inner();
+        let mut response = Response::new(v1::DescribeTopicResponse { topic });
+        if !ancestors.is_empty() {
+            response.metadata_mut().insert(quipu_proto::HAS_ANCESTORS, 1.into());
+        }
+        Ok(response)
+    }
+
+    async fn describe_lineage(
+        &self,
+        request: Request<v1::DescribeTopicRequest>,
+    ) -> Result<Response<v1::TopicLineage>, Status> {
         answer(topics::describe(&context_of(&request), request.get_ref()).await)
     }
 
@@ -244,7 +255,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        answer(topics::delete(&context_of(&request), request.get_ref()).await)
+        topics::delete(&context_of(&request), request.get_ref()).await
     }
 
     async fn add_partitions(

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 
 use node_core::settings::{Definition, Scope, Settings, Source};
 use node_core::topic_config::{Setting, event_format_setting};
-use quipu_proto::v1;
+use quipu_proto::{WARNING, v1};
+use tonic::metadata::MetadataValue;
+use tonic::{Response, Status};
+
+use crate::status::answer;
 
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
@@ -41,12 +45,17 @@ pub(super) async fn list(ctx: &RequestContext) -> Result<v1::ListTopicsResponse,
 pub(super) async fn describe(
     ctx: &RequestContext,
     request: &v1::DescribeTopicRequest,
-) -> Result<v1::DescribeTopicResponse, ApiError> {
+) -> Result<v1::TopicLineage, ApiError> {
     let name = names::topic(&request.topic);
     let mut described =
         topics::describe(ctx, Operation::Describe, name.map(|name| vec![name])).await?;
     let topic = described.pop().expect("one was asked for")?;
-    Ok(v1::DescribeTopicResponse { topic: Some(info(ctx, topic)) })
+    let ancestors = topic.lineage.ancestors.iter().map(|ancestor| v1::TopicAncestor {
+        topic_id: ancestor.id.to_string(),
+        as_of_ms: Some(ancestor.at_ms).filter(|ms| *ms > 0),
+        end_offsets: ancestor.ends.clone(),
+    });
+    Ok(v1::TopicLineage { ancestors: ancestors.collect(), topic: Some(info(ctx, topic)) })
 }
 
 pub(super) async fn alter(
@@ -62,9 +71,13 @@ pub(super) async fn alter(
 pub(super) async fn delete(
     ctx: &RequestContext,
     request: &v1::DeleteTopicRequest,
-) -> Result<v1::DeleteTopicResponse, ApiError> {
-    let deleted = topics::delete(ctx, names::topic(&request.topic)).await?;
-    Ok(v1::DeleteTopicResponse { warning: deleted.warning.unwrap_or_default() })
+) -> Result<Response<v1::DeleteTopicResponse>, Status> {
+    let deleted = answer(topics::delete(ctx, names::topic(&request.topic)).await)?.into_inner();
+    let mut response = Response::new(v1::DeleteTopicResponse {});
+    if let Some(warning) = deleted.warning {
+        response.metadata_mut().insert_bin(WARNING, MetadataValue::from_bytes(warning.as_bytes()));
+    }
+    Ok(response)
 }
 
 pub(super) async fn add_partitions(
@@ -122,13 +135,7 @@ fn info(ctx: &RequestContext, topic: Topic) -> v1::TopicInfo {
     };
     let configs = topic.config.pairs().into_iter().filter(|(name, _)| is_shown(name));
     let partitions = (0..).zip(topic.partitions);
-    let ancestors = topic.lineage.ancestors.iter().map(|ancestor| v1::TopicAncestor {
-        topic_id: ancestor.id.to_string(),
-        as_of_ms: Some(ancestor.at_ms).filter(|ms| *ms > 0),
-        end_offsets: ancestor.ends.clone(),
-    });
     v1::TopicInfo {
-        ancestors: ancestors.collect(),
         topic: topic.name.to_string(),
         topic_id: topic.id.to_string(),
         replication_factor: topic.replication_factor,

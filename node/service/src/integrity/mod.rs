@@ -166,10 +166,14 @@ async fn wait_until_hidden(
         let (survey, metadata) = (node.survey_integrity(None).await, node.metadata());
         let (visible, all_hide) = survey.hiding(id, erase);
         let is_late = Instant::now() + limits::CLEANER_INTERVAL >= deadline;
+        // It is deleted, or its restore finishes only when its partitions hide the key.
+        let is_unread =
+            metadata.topics().get(&erase.topic).is_none_or(|it| it.id != erase.topic_id);
         match metadata.erasures().get(&id) {
             Some(erasure)
-                // A restore finishes only when its partitions hide the key.
-                if erasure.done_ms.is_some() || metadata.hidden_topics().contains_key(&erase.topic) || (visible == 0 && (all_hide || is_late)) =>
+                if erasure.done_ms.is_some()
+                    || is_unread
+                    || (visible == 0 && (all_hide || is_late)) =>
             {
                 return Ok(survey.describe_erasure(&metadata, id, erasure));
             }

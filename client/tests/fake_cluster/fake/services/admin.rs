@@ -76,7 +76,23 @@ impl Admin for Node {
     ) -> RpcResult<v1::DescribeTopicResponse> {
         self.note("describe_topic");
         let found = self.describe_by_name(&request.get_ref().topic);
-        response(found.map(|topic| v1::DescribeTopicResponse { topic: Some(topic) }))
+        let mut described =
+            response(found.map(|topic| v1::DescribeTopicResponse { topic: Some(topic) }))?;
+        if !self.describe_lineage(request).await?.into_inner().ancestors.is_empty() {
+            described.metadata_mut().insert(quipu_proto::HAS_ANCESTORS, 1.into());
+        }
+        Ok(described)
+    }
+
+    async fn describe_lineage(
+        &self,
+        request: Request<v1::DescribeTopicRequest>,
+    ) -> RpcResult<v1::TopicLineage> {
+        let name = &request.get_ref().topic;
+        let ancestors = self.cluster.state().topics.get(name).map(|it| it.ancestors.clone());
+        let ancestors = ancestors.unwrap_or_default();
+        let found = self.describe_by_name(name);
+        response(found.map(|topic| v1::TopicLineage { topic: Some(topic), ancestors }))
     }
 
     async fn alter_topic(

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use node_backup::{Backup, BackupError, BackupResult, ObjectWriter};
+use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId};
 use parking_lot::Mutex;
 use quipu_proto::peer::v1::{Chain, GroupBackup};
@@ -116,7 +117,10 @@ impl ClusterNode {
         if all_bytes - shared_bytes > limits::BACKUP_LARGE_BASE_BYTES {
             after_ms *= limits::BACKUP_LARGE_BASE_FACTOR;
         }
-        let has_erased = chain.erased_id < group.erased_id && shared().next().is_none();
+        // An older leader of the rounds drops the chain's `erased_id`.
+        let has_erased = chain.erased_id < group.erased_id
+            && shared().next().is_none()
+            && self.metadata().level() >= FeatureLevel::BACKUP_RECORD;
         let is_old = chain.number < group.damaged_number
             || has_erased
             || shared().any(|it| it.shared_since_ms <= now_ms.checked_sub(after_ms));

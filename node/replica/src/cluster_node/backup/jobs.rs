@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use node_backup::{Collector, Verified, through_ms};
+use node_backup::{Collector, through_ms};
 use node_core::features::FeatureLevel;
 use node_core::ids::ClusterId;
 use node_core::metadata::{BackupChange, BackupCommand, Job, JobState, MetadataCommand};
@@ -176,17 +176,21 @@ impl ClusterNode {
         for store in backup.others.values_mut().chain([&mut backup.store]) {
             *store = store.clone().paced(rate, limits::STORE_SCRUB_REQUEST);
         }
-        let verified: Verified = backup.verify(is_quick, |_| {}).await?;
+        let verified = backup.verify(is_quick, |_| {}).await?;
         self.archive.proven().await?;
         if let Some(first) = verified.faults.first() {
             tracing::warn!(count = verified.faults.len(), first, "the store has lost objects");
         }
         let verified = Arc::new(verified);
         // The job is done only when a manifest has what it has found.
-        while self.backup.rounds.notes.lock().scrubbed.is_some() {
+        let mut is_noted = false;
+        while !is_noted {
+            // The other of the two jobs may be first.
+            self.note_for_round(folder, |notes| {
+                is_noted = Arc::ptr_eq(notes.scrubbed.get_or_insert(verified.clone()), &verified);
+            });
             sleep(limits::BACKUP_PAUSE_MIN).await;
         }
-        self.note_for_round(folder, |notes| notes.scrubbed = Some(verified.clone()));
         while Arc::strong_count(&verified) > 1 {
             sleep(limits::BACKUP_PAUSE_MIN).await;
         }
@@ -198,7 +202,10 @@ impl ClusterNode {
         if notes.folder != Some(folder) {
             *notes = Notes { folder: Some(folder), ..Notes::default() };
         }
+        let before = (notes.oldest, notes.scrubbed.is_some());
         change(notes);
-        self.backup.rounds.wanted.notify_one();
+        if (notes.oldest, notes.scrubbed.is_some()) != before {
+            self.backup.rounds.wanted.notify_one();
+        }
     }
 }

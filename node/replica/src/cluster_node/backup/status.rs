@@ -17,8 +17,8 @@ use quipu_proto::v1::{BackupFailure, BackupStatus, Erasure, TopicStorage};
 use crate::cluster_node::ClusterNode;
 use node_runtime::limits;
 
-const VERSIONED: &str = "the bucket has versioning, so erased and expired records stay in it as old \
-                         versions until a lifecycle rule deletes those";
+const VERSIONED: &str = "the bucket has versioning, so erased and expired records stay in it as \
+                         old versions until a lifecycle rule deletes those";
 
 /// What the leader knows after a round.
 pub(super) struct Report<'a> {

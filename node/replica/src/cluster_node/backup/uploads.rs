@@ -216,7 +216,10 @@ impl ClusterNode {
             group.gap_ms = round.started_ms;
             group.gap_cause = match group.chain.is_none() && is_restored(self, replica) {
                 true => "it was restored, and its first snapshot was not uploaded yet",
-                false => "its entries were purged before their upload: a disk was low, or a snapshot has overtaken its leader",
+                false => {
+                    "its entries were purged before their upload: a disk was low, or a snapshot \
+                     has overtaken its leader"
+                }
             }
             .to_owned();
         } else if reached >= end {

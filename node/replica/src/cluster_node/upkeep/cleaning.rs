@@ -30,7 +30,8 @@ impl ClusterNode {
                         partition.note_turn(&result);
                     }
                     if let Err(error) = result {
-                        tracing::debug!(group = %partition.group(), %error, "the cleaner has stopped");
+                        let group = partition.group();
+                        tracing::debug!(%group, %error, "the cleaner has stopped");
                     }
                 }
             }

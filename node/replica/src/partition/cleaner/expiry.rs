@@ -52,8 +52,8 @@ impl Partition {
     }
 
     /// Purges the log up to the last checkpoint whose records are all sealed. The entries of remote
-    /// segments stay for their `local` retention, or until the disk runs low, and until the store has
-    /// shown those segments whole.
+    /// segments stay for their `local` retention, or until the disk runs low, and until the store
+    /// has shown those segments whole.
     pub(super) async fn purge_sealed(&self, local: Retention) -> Result<(), CleanError> {
         let view = self.view();
         let Some(sealed) = &view.sealed else { return Ok(()) };

@@ -103,7 +103,8 @@ impl ClusterNode {
             Err(why) => {
                 summary.takes_over = false;
                 summary.notes.push(format!(
-                    "this is a rehearsal: this cluster has no backup, and fences no other, since {why}"
+                    "this is a rehearsal: this cluster has no backup, and fences no other, \
+                     since {why}"
                 ));
                 Ok(())
             }

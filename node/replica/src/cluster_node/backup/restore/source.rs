@@ -149,7 +149,8 @@ impl ClusterNode {
                 refused(format!("choose one of these backups with --cluster: {names}"))
             }
             _ => refused(format!(
-                "this cluster's backup has no topic {topic}; --cluster chooses one that has: {names}"
+                "this cluster's backup has no topic {topic}; --cluster chooses one that has: \
+                 {names}"
             )),
         })
     }
