@@ -8,6 +8,7 @@ use std::time::Duration;
 use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
 use tokio::time::{Instant, sleep_until};
+use tonic::{Response, Status};
 
 use crate::calls::CallPolicy;
 use crate::client::Shared;

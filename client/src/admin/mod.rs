@@ -22,7 +22,7 @@ use crate::calls::{CallPolicy, Target};
 use crate::client::Client;
 use crate::connections::Channel;
 use crate::discovery::{describe_topic, with_lineage};
-use crate::error::{AdminError, CallError, Code, ErrorCode, Outcome};
+use crate::error::{AdminError, Code, ErrorCode, Outcome};
 use crate::lineage::Lineage;
 
 pub use description::{
