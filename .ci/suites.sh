@@ -11,6 +11,7 @@ readonly SUITES=(
   "fuzz              90  ^(node/(fuzz|kafka|storage)/|lib/tls/|scripts/fuzz)"
   "kafka-compare     30  ^(node/kafka|scripts/kafka)/"
   "s3               130  ^(node/objects/|(node|scripts)/.*(archive|backup))"
+  "s3-faults        220  ^(node/objects/|(node|scripts)/.*(archive|backup))"
   "power-cuts       100  ^node/storage/"
   "upgrade-acting   150  ^(node/(core|storage|replica)|cluster/src/upgrade)/"
   "checkers          20  ^jepsen-style-tests/src/checkers/"
@@ -31,6 +32,7 @@ readonly SUITES=(
   "upgrade-0.1     full  -"
   "upgrade-0.2     full  -"
   "upgrade-5619c34 full  -"
+  "upgrade-6e76ded6 full  -"
   "strict-sim      full  -"
 )
 readonly SUITE_NAMES=("${SUITES[@]%% *}" sql)
@@ -163,6 +165,7 @@ suite_kafka_tools() { python_suite scripts/clients/tools.py "$BIN"; }
 suite_kafka_transactions() { python_suite scripts/clients/transactions.py "$BIN"; }
 suite_kafka_versions() { python_suite scripts/clients/versions.py "$BIN"; }
 suite_s3() { python_suite scripts/backup "$BIN" disaster; }
+suite_s3_faults() { python_suite scripts/backup "$BIN" faults --seed "$SEED"; }
 suite_transaction_kills() { python_suite scripts/clients/transaction_kills.py "$BIN"; }
 
 # Node by node to this build, back, and forward again. An append may take 30 s on a shared machine.
@@ -186,6 +189,13 @@ suite_upgrade_acting() {
 suite_upgrade_0_1() { upgrade_from 0.1; }
 suite_upgrade_0_2() { upgrade_from 0.2; }
 suite_upgrade_5619c34() { upgrade_from 5619c34; }
+
+# The first build with a backup and a tier.
+suite_upgrade_6e76ded6() {
+  local old
+  old=$(bash scripts/old-release.sh 6e76ded6)
+  python_suite scripts/backup "$BIN" upgrade --from "$(dirname "$old")"
+}
 
 # Compares the fast checkers with a search through every order.
 suite_checkers() {

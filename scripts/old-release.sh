@@ -15,15 +15,18 @@ fail() {
   exit 1
 }
 
+programs=(quipud)
 # docs/compatibility.md says the same.
 case $RELEASE in
   0.1) commit=cf7e042 ;;
   0.2) commit=5a9fa51 ;;
   5619c34) commit=5619c34 ;;
-  *) fail "no release '$RELEASE' is recorded; there are 0.1, 0.2 and 5619c34" ;;
+  # Its test also runs the old command line, which lies beside the node.
+  6e76ded6) commit=6e76ded6 programs+=(quipu) ;;
+  *) fail "no release '$RELEASE' is recorded; there are 0.1, 0.2, 5619c34 and 6e76ded6" ;;
 esac
 
-readonly commit
+readonly commit programs
 directory=$CACHE/$RELEASE-$commit-$(uname -m)
 readonly directory binary=$directory/quipud
 # The releases have most of their dependencies in common.
@@ -51,8 +54,8 @@ build() {
     bash scripts/deps.sh
     # Nobody debugs it, and without line tables it is a tenth of the size and quicker to build.
     CARGO_PROFILE_DEV_DEBUG=false CARGO_INCREMENTAL=0 \
-      cargo build --locked --bin quipud --target-dir "$build_directory"
-    cp "$build_directory/debug/quipud" "$draft/done/"
+      cargo build --locked "${programs[@]/#/--bin=}" --target-dir "$build_directory"
+    cp "${programs[@]/#/$build_directory/debug/}" "$draft/done/"
   ) >&2
   rm -rf "$directory"
   mv -T "$draft/done" "$directory"

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster import NODES, Cluster
-from disaster import status
+from commands import status
 from processes import Failed, Servers, free_ports, usage
 from seaweed import STORE, VERSION, Seaweed, wait
 

@@ -3,76 +3,20 @@
 from __future__ import annotations
 
 import json
-import random
 import shutil
-import subprocess
-import threading
 import time
-from dataclasses import dataclass
-from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any
 
 from cluster import NODES, Cluster
-from processes import Failed
+from commands import SMALL_CHECKPOINTS, TIERED, check, health, is_tiered, moment, now_ms, status
+from load import RECORDS_AT_ONCE, TOPICS, Load, Place, Written
 from seaweed import KEY, SECRET, STORE, Seaweed, wait
 
-SMALL_CHECKPOINTS = ["--set", "checkpoint.bytes=262144", "--set", "keys=indexed"]
-TIERED = ["remote.storage.enable=true", "local.retention.bytes=300000"]
-TOPICS = ["tiered", "local"]
 PARTITIONS = 2
 GROUP = "billing"
-RECORDS_AT_ONCE = 100
 RECORDS_BEFORE = 3_000
 # An append that waited for the store would wait for the whole outage.
 APPEND_SECONDS_MAX = 15
-
-#: A record's topic, partition and offset.
-Place = tuple[str, int, int]
-
-
-@dataclass(frozen=True)
-class Written:
-    key: str
-    value: str
-    began_ms: float
-    acknowledged_ms: float
-
-
-class Load(threading.Thread):
-    """Appends to all partitions in turn, and remembers what is acknowledged."""
-
-    def __init__(self, binaries: Path, cluster: Cluster) -> None:
-        super().__init__()
-        self._command = [str(binaries / "quipu"), "--nodes", cluster.addresses, "append"]
-        self._stop_now = threading.Event()
-        self.written: dict[Place, Written] = {}
-        self.error: str | None = None
-
-    def __enter__(self) -> Load:
-        self.start()
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        self._stop_now.set()
-        self.join()
-
-    def run(self) -> None:
-        choices = random.Random(1)
-        while not self._stop_now.wait(0.05) and self.error is None:
-            topic, key = choices.choice(TOPICS), f"key-{choices.randrange(20)}"
-            values = [choices.randbytes(250).hex() for _ in range(RECORDS_AT_ONCE)]
-            command = [*self._command, topic, "--key", key, "--delivery-timeout=20s", "-o", "json"]
-            began_ms = now_ms()
-            ran = subprocess.run(command, input="\n".join(values), capture_output=True, text=True)
-            if ran.returncode != 0:
-                self.error = ran.stderr
-                return
-            [(partition, offsets)] = json.loads(ran.stdout)["partitions"].items()
-            for offset, value in enumerate(values, offsets["first"]):
-                self.written[topic, int(partition), offset] = Written(
-                    key, value, began_ms, now_ms()
-                )
 
 
 def run(binaries: Path, weed: Path, folder: Path, outage_seconds: int) -> None:
@@ -81,7 +25,7 @@ def run(binaries: Path, weed: Path, folder: Path, outage_seconds: int) -> None:
     with Seaweed(weed, folder / "s3") as s3:
         with (
             Cluster(binaries, folder / "lost") as cluster,
-            Load(binaries, prepare(cluster)) as load,
+            Load(binaries, prepare(cluster), pause_seconds=0.05, timeout_seconds=20) as load,
         ):
             turn_tier_on(cluster, load)
             cluster.quipu("consume", "tiered", "--group", GROUP, "-n", 500)
@@ -102,8 +46,7 @@ def run(binaries: Path, weed: Path, folder: Path, outage_seconds: int) -> None:
                 shutil.rmtree(cluster.folder / f"node-{node}")
         print(cluster.quipu("backup", "verify", STORE), end="")
         lost_id = json.loads(cluster.quipu("backup", "verify", STORE, "-o", "json"))["cluster_id"]
-        moment = datetime.fromtimestamp(earlier_ms / 1_000, UTC).isoformat()
-        for name, at in [("newest", []), ("earlier", ["--at", moment])]:
+        for name, at in [("newest", []), ("earlier", ["--at", moment(earlier_ms)])]:
             with Cluster(binaries, folder / name) as cluster:
                 words = ["restore", "--from", STORE, "--cluster", lost_id, *at, "-o", "json"]
                 at_ms = json.loads(cluster.quipu(*words))["at_ms"]
@@ -167,31 +110,6 @@ def compare(cluster: Cluster, written: dict[Place, Written], at_ms: int, is_newe
     return len(found)
 
 
-def status(cluster: Cluster) -> Any:
-    return json.loads(cluster.quipu("backup", "status", "-o", "json"))
-
-
-def is_tiered(cluster: Cluster) -> bool:
-    topics = status(cluster)["topics"]
-    return any(it["is_tiered"] and it["remote_bytes"] > 2 * it["local_bytes"] for it in topics)
-
-
-def health(cluster: Cluster) -> str:
-    try:
-        return cluster.quipu("cluster", "health", "-o", "json")
-    except Failed as report:
-        return str(report)
-
-
 def group_offsets(cluster: Cluster) -> dict[int, int]:
     group = json.loads(cluster.quipu("group", "describe", GROUP, "-o", "json"))
     return {it["partition"]: it["offset"] for it in group["offsets"]}
-
-
-def check(holds: bool, fault: str) -> None:
-    if not holds:
-        raise Failed(fault)
-
-
-def now_ms() -> float:
-    return time.time() * 1_000

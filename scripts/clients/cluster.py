@@ -75,10 +75,10 @@ class Cluster:
         for process in self._processes.values():
             end(process)
 
-    def start(self, number: int) -> None:
-        """Starts a node, counted from 1, or starts it again with its data."""
+    def start(self, number: int, binaries: Path | None = None) -> None:
+        """Starts a node, counted from 1, or again with its data, also from other `binaries`."""
         command = [
-            *[self._binaries / "quipud", "--node-id", number],
+            *[(binaries or self._binaries) / "quipud", "--node-id", number],
             *["--listen", self._nodes[number - 1], "--kafka-listen", self._kafka[number - 1]],
             *["--http-listen", f"127.0.0.1:{self.metrics_ports[number - 1]}"],
             *["--data-dir", self.folder / f"node-{number}"],
@@ -96,9 +96,15 @@ class Cluster:
         process.kill()
         process.wait()
 
-    def quipu(self, *words: object) -> str:
+    def stop(self, number: int) -> None:
+        """Stops a node, as an operator would."""
+        process = self._processes.pop(number)
+        process.terminate()
+        end(process)
+
+    def quipu(self, *words: object, binaries: Path | None = None) -> str:
         """What the command line tool prints; it fails if the tool does."""
-        return run([self._binaries / "quipu", *words, "--nodes", self.addresses])
+        return run([(binaries or self._binaries) / "quipu", *words, "--nodes", self.addresses])
 
     def leader(self, topic: str, partition: int = 0) -> int:
         """The number of the node that leads a partition."""
