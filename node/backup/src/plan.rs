@@ -18,6 +18,7 @@ use quipu_proto::v1::{RestoreOptions, RestoreRequest};
 use crate::cuts::Causes;
 use crate::erasures::{add_erasures, erased_id_last};
 use crate::history::{History, Timeline};
+use crate::round::{covers, deletion_gaps};
 use crate::{
     Backup, BackupError, BackupResult, Entry, Moment, Newest, REQUESTS_AT_ONCE, common_ms, extend,
     group_in, through_ms,
@@ -115,6 +116,17 @@ impl Backup {
                 chain.end = cuts[&partition.group];
                 chain.chunks.retain(|chunk| chunk.start < chain.end);
                 (partition.chain, through_ms) = (Some(chain), through_ms.min(own_ms));
+            }
+            let is_asked_for = !is_cluster && plan.request.iter().all(|it| it.at_ms.is_some());
+            let mut gaps = deletion_gaps(&timeline.latest.gaps, &topic.topic);
+            if is_asked_for && through_ms < at_ms && gaps.any(|gap| covers(gap, at_ms)) {
+                return Err(missing(format!(
+                    "the backup of {} has a gap at {}: it was deleted before its upload; choose \
+                     a moment up to {}",
+                    topic.topic,
+                    Moment(at_ms),
+                    Moment(through_ms)
+                )));
             }
             let groups = topic.partitions.iter().map(|it| group_in(&timeline.latest, it.group));
             let is_last = groups.flatten().next().is_none()

@@ -72,12 +72,18 @@ pub fn end_round(next: &mut Manifest, latest: &Manifest, ended: Ended<'_>) {
         let through_ms = deleted.entry(group.topic.clone()).or_insert(u64::MAX);
         *through_ms = group.through_ms.min(*through_ms);
     }
-    let deleted = deleted.into_iter().map(|(topic, through_ms)| DeletedTopic { topic, through_ms });
-    next.deleted.extend(deleted);
-    let since_ms = next.since_ms;
-    next.deleted.retain(|deleted| deleted.through_ms >= since_ms.max(1));
     let mut gaps = std::mem::take(&mut next.gaps);
     gaps.extend(ended.deletions.into_iter().map(|deletion| deletion_gap(deletion, latest)));
+    for (topic, through_ms) in deleted {
+        // The metadata's upload may lag, or its entry be purged. The gap is there all the same.
+        if !deletion_gaps(&gaps, &topic).any(|it| it.before_ms >= Some(latest.started_ms)) {
+            let deletion = Deletion { topic: topic.clone(), time_ms: next.started_ms };
+            gaps.push(deletion_gap(deletion, latest));
+        }
+        next.deleted.push(DeletedTopic { topic, through_ms });
+    }
+    let since_ms = next.since_ms;
+    next.deleted.retain(|deleted| deleted.through_ms >= since_ms.max(1));
     note_broken(&mut gaps, next, latest);
     close_repaired(&mut gaps, next);
     gaps.retain(|gap| gap.moments.iter().any(|it| it.before_ms.is_none_or(|ms| ms > since_ms)));
@@ -169,6 +175,14 @@ fn deletion_gap(Deletion { topic, time_ms }: Deletion, latest: &Manifest) -> Gap
     let mut gap = gap(Kind::Deleted, &topic, after_ms, "it was deleted before its upload".into());
     gap.moments.iter_mut().for_each(|moments| moments.before_ms = Some(time_ms));
     gap
+}
+
+pub(crate) fn deletion_gaps<'a>(
+    gaps: &'a [Gap],
+    topic: &'a str,
+) -> impl Iterator<Item = &'a BackupGap> {
+    let gaps = gaps.iter().filter(|gap| gap.kind() == Kind::Deleted);
+    gaps.flat_map(|gap| &gap.moments).filter(move |moments| moments.topic == topic)
 }
 
 fn close_repaired(gaps: &mut [Gap], next: &Manifest) {

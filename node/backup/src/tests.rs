@@ -2,7 +2,10 @@
 
 mod cluster;
 
+use std::time::Duration;
+
 use quipu_proto::v1::{BackupGap, RestoreOptions, RestoreRequest};
+use tokio::time::timeout;
 
 use self::cluster::Cluster;
 use crate::{Collector, has_news, is_damaged, is_in_gap, public_gaps};
@@ -86,6 +89,33 @@ async fn a_topic_that_is_deleted_before_its_upload_is_a_gap_and_its_restore_says
     assert_eq!((gaps[0].after_ms, gaps[0].before_ms), (through_ms, Some(deleted_ms)));
     let plan = cluster.backup.plan(&request("orders", None), &Default::default()).await.unwrap();
     assert!(plan.notes[0].contains("has it through"), "{:?}", plan.notes);
+    let in_gap = request("orders", Some(deleted_ms - 1));
+    let refusal = cluster.backup.plan(&in_gap, &Default::default()).await.unwrap_err().to_string();
+    assert!(refusal.contains(&format!("up to {}", crate::Moment(through_ms))), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_deletion_whose_entry_is_not_uploaded_yet_is_a_gap_too() {
+    let mut cluster = with_two_topics().await;
+    let through_ms = cluster.latest.through_ms;
+    cluster.stall("orders");
+    cluster.round().await;
+    cluster.delete("orders");
+    cluster.deletions.clear();
+    let next = cluster.round().await;
+    let gaps = public_gaps(&next.gaps);
+    assert_eq!((gaps[0].after_ms, gaps[0].before_ms), (through_ms, Some(next.started_ms)));
+}
+
+#[tokio::test]
+async fn a_paced_scrub_reaches_its_end() {
+    let mut cluster = with_two_topics().await;
+    let pause = Duration::from_millis(1);
+    cluster.backup.store = cluster.backup.store.clone().paced(u64::MAX, pause);
+    for is_quick in [true, false] {
+        let scrub = timeout(Duration::from_secs(60), cluster.backup.verify(is_quick, |_| {}));
+        assert!(scrub.await.unwrap().unwrap().faults.is_empty());
+    }
 }
 
 #[tokio::test]
@@ -147,7 +177,8 @@ async fn the_loss_of_any_old_manifest_leaves_the_newest_moment() {
 async fn a_damaged_newest_manifest_is_refused_with_the_moment_before_it() {
     let mut cluster = with_two_topics().await;
     let before_ms = cluster.latest.through_ms;
-    let name = cluster.backup.name(&crate::manifest_name(cluster.round().await.sequence));
+    let sequence = cluster.round().await.sequence;
+    let name = cluster.backup.name(&crate::manifest_name(sequence));
     cluster
         .backup
         .store

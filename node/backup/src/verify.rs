@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt as _, stream};
+use futures::future::join_all;
 use node_core::ids::ClusterId;
 use node_objects::StoreError;
 use quipu_proto::peer::v1::gap::Kind;
@@ -159,21 +159,21 @@ impl Backup {
             last: BTreeMap::new(),
         };
         walk.checker.known = known;
-        let reads = stream::iter(latest.oldest..=latest.sequence);
-        let mut reads = reads
-            .map(|it| async move { (it, self.manifest(it).await) })
-            .boxed()
-            .buffered(REQUESTS_AT_ONCE);
-        while let Some((sequence, manifest)) = reads.next().await {
-            match manifest {
-                Ok(manifest) => walk.take(manifest).await?,
-                Err(error) if error.is_loss() => {
-                    walk.faults.insert(error.to_string(), sequence);
-                    walk.skipped = Some(error);
+        for first in (latest.oldest..=latest.sequence).step_by(REQUESTS_AT_ONCE) {
+            // No read is left unpolled during `take`, where its deadline would pass.
+            let sequences = (first..=latest.sequence).take(REQUESTS_AT_ONCE);
+            let manifests = join_all(sequences.map(|it| self.manifest(it))).await;
+            for (sequence, manifest) in (first..).zip(manifests) {
+                match manifest {
+                    Ok(manifest) => walk.take(manifest).await?,
+                    Err(error) if error.is_loss() => {
+                        walk.faults.insert(error.to_string(), sequence);
+                        walk.skipped = Some(error);
+                    }
+                    Err(error) => return Err(error),
                 }
-                Err(error) => return Err(error),
+                progress(walk.checker.bytes);
             }
-            progress(walk.checker.bytes);
         }
         // A running cluster deletes what leaves its window meanwhile.
         let Manifest { oldest, since_ms, .. } = self.latest().await?.ok_or_else(incomplete)?;

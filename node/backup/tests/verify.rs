@@ -26,7 +26,7 @@ async fn verification_finds_each_damaged_or_missing_object() {
 
     let backup = Backup::find(&store, "").await.unwrap().remove(0);
     let latest = format!("manifests/{:012}", backup.latest().await.unwrap().unwrap().sequence);
-    let names = store.list(&backup.cluster.0.to_string(), Some).await.unwrap();
+    let names = store.list(&backup.folder.0.to_string(), Some).await.unwrap();
     for kind in ["manifests", "entries", "bases", "segments"] {
         assert!(names.iter().any(|name| name.contains(kind)), "{kind}");
     }

@@ -26,7 +26,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
-use tokio::sync::Mutex;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
 pub use self::settings::open;
@@ -98,6 +98,15 @@ struct Pace {
     bytes_per_second: u64,
     request_min: Duration,
     next: Mutex<Instant>,
+}
+
+impl Pace {
+    /// Returns the end of the reserved time. No request waits for another one to be polled.
+    fn reserve(&self, time: Duration) -> Instant {
+        let mut next = self.next.lock();
+        *next = Instant::now().max(*next) + time.max(self.request_min);
+        *next
+    }
 }
 
 impl Store {
@@ -194,10 +203,7 @@ impl Store {
         if let Some(pace) = &self.pace {
             let seconds =
                 (sent_bytes + received_bytes) as f64 / pace.bytes_per_second.max(1) as f64;
-            let next = &mut *pace.next.lock().await;
-            *next =
-                Instant::now().max(*next) + Duration::from_secs_f64(seconds).max(pace.request_min);
-            sleep_until(*next).await;
+            sleep_until(pace.reserve(Duration::from_secs_f64(seconds))).await;
         }
         result
     }

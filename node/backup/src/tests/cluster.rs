@@ -33,7 +33,7 @@ pub(super) struct Cluster {
     metadata: MetadataState,
     logs: BTreeMap<u32, Vec<Entry>>,
     now_ms: u64,
-    deletions: Vec<Deletion>,
+    pub(super) deletions: Vec<Deletion>,
     /// The groups that rounds miss, whose next chain has a gap, and that get a new base.
     stalled: BTreeSet<u32>,
     purged: BTreeSet<u32>,

@@ -47,6 +47,7 @@ impl Cleaned {
             compaction,
             erasure_id_due: 0,
             uploads: false,
+            recalls: false,
             local_retention: Retention::default(),
             backup_interval_ms: 0,
         }
