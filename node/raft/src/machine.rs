@@ -243,7 +243,8 @@ impl RaftStateMachine<Types> for Machine {
                 // openraft logs both an error and `None`, also after its shutdown. A closed log
                 // purges nothing, so this snapshot need not be durable.
                 Err(_) if self.log.is_closed() => {
-                    let built = self.read(|state| state.snapshot()).await?;
+                    // The rows of the last entries may never have been written.
+                    let built = self.read(|state| state.snapshot()).await.unwrap_or_default();
                     built.map(|(snapshot, _)| as_snapshot(snapshot)).transpose()
                 }
                 built => built,

@@ -31,6 +31,9 @@ pub async fn back_up(ctx: &RequestContext) -> ApiResult<BackupStatus> {
     if route::fresh_metadata(&node, deadline).await?.settings().object_store().is_none() {
         return Err(ApiError::invalid("this cluster has no backup; run `quipu backup enable`"));
     }
+    if let Some(successor) = node.fenced_by().await {
+        return Err(ApiError::invalid(format!("cluster {successor} has taken over; {UNFENCE}")));
+    }
     let now_ms = node.back_up(deadline).await.map_err(of_step)?;
     visible(ctx, BackupStatus { now_ms, ..node.backup_status() })
 }

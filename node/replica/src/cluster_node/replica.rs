@@ -339,15 +339,16 @@ fn spawn_snapshotter<T: Send + 'static>(
 ) -> CancellationToken {
     let closed = CancellationToken::new();
     let (raft, mut wanted_start, mut pause) = (raft.clone(), 0, limits::BACKUP_PAUSE_MIN);
+    let mut snapshot_end = shared.snapshot_end.subscribe();
     spawn_until(&closed, async move {
         loop {
             let is_behind = raft.log().settled().start < wanted_start;
             tokio::select! {
                 biased;
-                () = shared.wants_snapshot.notified() => {
-                    wanted_start = raft.applied_end().borrow().saturating_sub(rules.entries_kept);
+                () = shared.wants_snapshot.notified() => raft.snapshot().await,
+                _ = snapshot_end.changed() => {
+                    wanted_start = snapshot_end.borrow().saturating_sub(rules.entries_kept);
                     pause = limits::BACKUP_PAUSE_MIN / 8;
-                    raft.snapshot().await;
                 }
                 () = sleep(pause), if is_behind => pause = limits::CLEANER_INTERVAL.min(pause * 2),
             }

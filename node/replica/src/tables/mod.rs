@@ -164,6 +164,8 @@ pub struct Shared<T> {
     table: Mutex<T>,
     /// Signalled when the log has grown long since the last snapshot.
     pub(crate) wants_snapshot: Notify,
+    /// The index after the last entry of the newest snapshot that this replica has built.
+    pub(crate) snapshot_end: watch::Sender<u64>,
 }
 
 impl<T> Shared<T> {
@@ -258,7 +260,11 @@ impl<T: Table> TableMachine<T> {
             None => T::empty(),
             Some(snapshot) => rules.decode(snapshot)?,
         };
-        let shared = Arc::new(Shared { table: Mutex::new(table), wants_snapshot: Notify::new() });
+        let shared = Arc::new(Shared {
+            table: Mutex::new(table),
+            wants_snapshot: Notify::new(),
+            snapshot_end: watch::Sender::new(0),
+        });
         let entries_since_snapshot = 0;
         let machine = Self {
             group,
@@ -324,6 +330,7 @@ impl<T: Table> StateMachine for TableMachine<T> {
 
     fn snapshot(&mut self) -> io::Result<Option<(StateSnapshot, WriteBatch)>> {
         self.entries_since_snapshot = 0;
+        self.shared.snapshot_end.send_replace(self.applied().map_or(0, |at| at.index + 1));
         let data = self.shared.read().encode();
         #[cfg(quipu_zoo)]
         let data = if zoo::is(Bug::FieldDropped) && self.rules.supported.max < SUPPORTED.max {

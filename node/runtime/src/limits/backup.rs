@@ -27,7 +27,7 @@ pub const LOST_SEGMENTS_MAX: usize = 64;
 pub const LOST_SEGMENT_PAUSE: Duration = Duration::from_secs(10);
 /// The least time for each request of a scrub of the store.
 pub const STORE_SCRUB_REQUEST: Duration = Duration::from_millis(20);
-/// How long the appends of a node that has started wait to learn whether its cluster is fenced.
+/// How long the first appends of a node wait to learn whether its cluster is fenced.
 pub const FENCE_CHECK_WITHIN: Duration = Duration::from_secs(1);
 /// How long the check of a new `object.store.url` may take.
 pub const STORE_PROBE_WITHIN: Duration = Duration::from_secs(5);

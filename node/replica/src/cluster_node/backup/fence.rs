@@ -29,8 +29,11 @@ pub(super) struct Fence {
 impl ClusterNode {
     /// The cluster that has taken over from this one. Waits for the node's first look.
     pub async fn fenced_by(&self) -> Option<ClusterId> {
-        if !self.backup.fence.checked.initialized() && self.archive.is_on() {
-            self.backup.fence.checked.wait().await;
+        let checked = &self.backup.fence.checked;
+        if !checked.initialized() && self.archive.is_on() {
+            // The time counts from the first append, because a node is slowest while it starts.
+            drop(timeout(limits::FENCE_CHECK_WITHIN, checked.wait()).await);
+            drop(checked.set(()));
         }
         self.successor()
     }
@@ -60,9 +63,8 @@ impl ClusterNode {
             _ = metadata.wait_for(|it| it.settings().object_store().is_some()) => {}
             () = without_store => {}
         }
-        if self.archive.is_on() {
-            let look = async { self.find_successor(&self.archive.backup().await?).await };
-            drop(timeout(limits::FENCE_CHECK_WITHIN, look).await);
+        if let Ok(backup) = self.archive.backup().await {
+            drop(self.find_successor(&backup).await);
         }
         drop(self.backup.fence.checked.set(()));
     }

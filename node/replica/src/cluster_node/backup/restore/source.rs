@@ -144,7 +144,7 @@ impl ClusterNode {
             (0, _) if topic.is_empty() => {
                 refused(format!("{url} has no complete backup of another cluster"))
             }
-            (0, _) => refused(format!("no backup in the store has a topic {topic}")),
+            (0, _) => refused(format!("{url} has no complete backup with a topic {topic}")),
             _ if is_chosen => {
                 refused(format!("choose one of these backups with --cluster: {names}"))
             }
