@@ -59,6 +59,13 @@ async fn disable(global: &GlobalArgs) -> anyhow::Result<()> {
     let admin = connect(global).await?.admin();
     let status = admin.backup_status().await?;
     admin.alter_cluster_settings([(STORE.to_owned(), String::new())]).await?;
+    if !status.successor.is_empty() {
+        note(&format!(
+            "this cluster takes appends again, although cluster {} has taken over from it; that \
+             one may still need the folder",
+            status.successor
+        ));
+    }
     match status.store.as_str() {
         _ if is_json(global) => print_json(&json!({ "store": "" })),
         "" => print_line("this cluster has no backup"),

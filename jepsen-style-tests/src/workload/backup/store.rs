@@ -75,7 +75,7 @@ impl StoreOperator {
                 self.tier_and_verify(client, worker.incarnation(3))
             );
         };
-        while_working(&worker, work).await;
+        Box::pin(while_working(&worker, work)).await;
         self.bring_back();
         [FIRST_URL, SECOND_URL].map(SimulatedStore::at).iter().for_each(|it| it.set_faults(0, 0));
     }

@@ -183,7 +183,7 @@ impl Vault {
         let Some(pending) = pending else { return Ok(Ending::Done) };
         let ending = self.restores.drive(client, &pending.begun).await?;
         self.pending
-            .replace((ending == Ending::Done).then(|| Pending { is_done: true, ..pending }));
+            .replace((ending == Ending::Done).then_some(Pending { is_done: true, ..pending }));
         Ok(ending)
     }
 
