@@ -95,6 +95,8 @@ async fn enable(global: &GlobalArgs, store: Option<String>, anew: bool) -> anyho
         }
     } else {
         admin.alter_cluster_settings([(STORE.to_owned(), store.clone())]).await?;
+        let successor = admin.backup_status().await.unwrap_or_default().successor;
+        ensure!(successor.is_empty(), "cluster {successor} has taken over; --anew ends that");
     }
     if is_json(global) {
         return print_json(&json!({ "store": store }));
@@ -167,8 +169,8 @@ fn show(global: &GlobalArgs, status: &BackupStatus) -> anyhow::Result<()> {
         let tier = if it.is_tiered { "on" } else { "off" };
         let tier = match (it.recalling_partitions, it.copying_partitions) {
             (0, 0) => tier.to_owned(),
-            (0, count) => format!("{tier}; {count} partitions are being copied"),
-            (count, _) => format!("{tier}; {count} partitions have records in the store alone"),
+            (0, count) => format!("{tier}; partitions being copied: {count}"),
+            (count, _) => format!("{tier}; partitions with records in the store alone: {count}"),
         };
         vec![it.topic.clone(), bytes(it.local_bytes), bytes(it.remote_bytes), tier]
     });

@@ -52,19 +52,24 @@ impl ClusterNode {
     }
 
     pub(super) async fn check_fence_at_start(self: Arc<Self>) {
-        let without_store = async {
+        // The metadata of a node that has crashed may still name an earlier folder.
+        let when_current = async {
             while self.linearizable_metadata().await.is_err() {
                 sleep(limits::CLEANER_INTERVAL).await;
             }
+            drop(self.look_for_successor().await);
         };
-        let mut metadata = self.watch_metadata();
+        // The metadata may have no majority, while a partition has one.
+        let at_once = async {
+            let mut metadata = self.watch_metadata();
+            drop(metadata.wait_for(|it| it.settings().object_store().is_some()).await);
+            drop(self.look_for_successor().await);
+            std::future::pending().await
+        };
         tokio::select! {
             biased;
-            _ = metadata.wait_for(|it| it.settings().object_store().is_some()) => {}
-            () = without_store => {}
-        }
-        if let Ok(backup) = self.archive.backup().await {
-            drop(self.find_successor(&backup).await);
+            () = when_current => {}
+            () = at_once => {}
         }
         drop(self.backup.fence.checked.set(()));
     }
@@ -116,6 +121,10 @@ impl ClusterNode {
             is_left |= is_there.await.unwrap_or(true);
         }
         is_left
+    }
+
+    async fn look_for_successor(&self) -> StepResult<()> {
+        self.find_successor(&self.archive.backup().await?).await
     }
 
     async fn find_successor(&self, backup: &Backup) -> StepResult<()> {

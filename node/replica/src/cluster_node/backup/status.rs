@@ -12,7 +12,7 @@ use node_core::metadata::Job;
 use prost::Message as _;
 use quipu_proto::peer::v1::gap::Kind;
 use quipu_proto::peer::v1::{BackupProgress, GroupBackup, Manifest};
-use quipu_proto::v1::{BackupFailure, BackupStatus, Erasure, TopicStorage};
+use quipu_proto::v1::{BackupFailure, BackupGap, BackupStatus, Erasure, TopicStorage};
 
 use crate::cluster_node::ClusterNode;
 use node_runtime::limits;
@@ -214,7 +214,7 @@ impl ClusterNode {
         let status = BackupStatus {
             topics: topics.collect(),
             deleted: latest.deleted.clone(),
-            gaps: public_gaps(&latest.gaps),
+            gaps: lost_with_source(latest).chain(public_gaps(&latest.gaps)).collect(),
             warnings: Vec::from_iter(self.archive.keeps_deleted().then(|| VERSIONED.to_owned())),
             ..window_of(latest)
         };
@@ -261,6 +261,18 @@ pub(super) fn recorded_status(manifest: &Manifest) -> Bytes {
     }
     status.damaged.truncate(limits::BACKUP_GAPS_RECORDED_MAX);
     status.encode_to_vec().into()
+}
+
+/// The topics that were still being copied from another folder when that lost their records. No
+/// scrub of this folder opens a gap for them.
+fn lost_with_source(manifest: &Manifest) -> impl Iterator<Item = BackupGap> {
+    let groups = manifest.groups.iter().filter(|it| it.is_copying && !it.lost.is_empty());
+    BTreeSet::from_iter(groups.map(|group| &group.topic)).into_iter().map(|topic| BackupGap {
+        topic: topic.clone(),
+        after_ms: manifest.since_ms.saturating_sub(1),
+        before_ms: None,
+        cause: "the store of an earlier backup has lost some of its records".to_owned(),
+    })
 }
 
 fn window_of(manifest: &Manifest) -> BackupStatus {
