@@ -19,7 +19,9 @@ impl LocalCluster {
     }
 
     pub(crate) fn with_nodes(folder: &Path, count: u16) -> LocalCluster {
-        let port = local_nodes::ports::free(count.into()).unwrap()[0];
+        // Another cluster's ports for clients may lie between the free ones.
+        let mut choices = (0..100).map(|_| local_nodes::ports::free(count.into()).unwrap());
+        let port = choices.find(|ports| ports.is_sorted_by(|a, b| a + 1 == *b)).unwrap()[0];
         let local = LocalCluster { dir: folder.join("quipu"), port };
         local.succeed(
             &["cluster", "up", "-n", &count.to_string(), "--base-port", &port.to_string()],
