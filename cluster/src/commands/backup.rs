@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use node_backup::{Backup, Moment, Verified};
+use node_core::ids::ClusterId;
 use node_objects::Store;
 use quipu_client::Admin;
 use quipu_proto::v1::{BackupGap, BackupStatus};
@@ -21,6 +22,13 @@ const STORE: &str = "object.store.url";
 const POLL: Duration = Duration::from_millis(250);
 /// How often a wait says what it waits for, where no progress bar does.
 const SILENT: Duration = Duration::from_secs(10);
+
+/// Whose backup was verified. A cluster has a folder for each backup that it has begun.
+#[derive(Clone, Copy)]
+struct Origin {
+    cluster: ClusterId,
+    folder: ClusterId,
+}
 
 pub(super) async fn run(global: &GlobalArgs, command: BackupCommand) -> anyhow::Result<()> {
     match command {
@@ -154,7 +162,7 @@ fn show(global: &GlobalArgs, status: &BackupStatus) -> anyhow::Result<()> {
         }
         None => "restorable: nothing".to_owned(),
     })?;
-    let mut lines = Vec::from_iter(status.gaps.iter().map(describe_gap));
+    let mut lines = describe_gaps(&status.gaps);
     lines.extend(status.problems.iter().map(|problem| format!("behind: {problem}")));
     let newer =
         status.topics.iter().filter(|it| status.through_ms.is_some_and(|ms| ms < it.through_ms));
@@ -198,12 +206,16 @@ async fn verify(
             (status.store, cluster.unwrap_or(status.cluster_id))
         }
     };
-    let backups = Backup::find(&Store::new(node_objects::open(&url)?), &cluster).await?;
-    ensure!(!backups.is_empty(), "{url} has no such backup");
+    let store = Store::new(node_objects::open(&url)?);
+    let backups = Backup::find(&store, &cluster).await?;
+    if backups.is_empty() {
+        bail!(Backup::why_none(&store, &url).await?.unwrap_or(format!("{url} has no such backup")));
+    }
     let mut is_whole = true;
     for mut backup in backups {
-        let (id, bar) = (backup.folder.to_string(), live::progress(None));
+        let (bar, folder) = (live::progress(None), backup.folder);
         let latest = backup.latest().await.ok().flatten().unwrap_or_default();
+        let cluster = node_backup::cluster_of(&latest, folder);
         for (folder, url) in node_backup::sources_of(&latest) {
             backup.others.extend(node_objects::open(url).map(|it| (folder, Store::new(it))));
         }
@@ -211,18 +223,19 @@ async fn verify(
         bar.finish_and_clear();
         let verified = verified.unwrap_or_else(|error| Verified::failed(&error));
         is_whole &= verified.faults.is_empty();
-        show_verified(global, &id, &verified)?;
+        show_verified(global, Origin { cluster, folder }, &verified)?;
     }
     ensure!(is_whole, "a backup is damaged or incomplete");
     Ok(())
 }
 
-fn show_verified(global: &GlobalArgs, id: &str, verified: &Verified) -> anyhow::Result<()> {
+fn show_verified(global: &GlobalArgs, origin: Origin, verified: &Verified) -> anyhow::Result<()> {
+    let (cluster, folder) = (origin.cluster.to_string(), origin.folder.to_string());
     let Verified { since_ms, through_ms, topics, bytes: size, faults, gaps, newer, .. } = verified;
     if is_json(global) {
         return print_json(&json!({
-            "cluster_id": id, "since_ms": since_ms, "through_ms": through_ms, "topics": topics,
-            "bytes": size, "faults": faults, "gaps": gaps, "newer": newer,
+            "cluster_id": cluster, "folder": folder, "since_ms": since_ms, "through_ms": through_ms,
+            "topics": topics, "bytes": size, "faults": faults, "gaps": gaps, "newer": newer,
         }));
     }
     let (since, through, size) = (Moment(*since_ms), Moment(*through_ms), bytes(*size));
@@ -232,13 +245,24 @@ fn show_verified(global: &GlobalArgs, id: &str, verified: &Verified) -> anyhow::
         (*since_ms > 0)
             .then(|| format!("{state} from {since} through {through}; topics: {topics}, {size}")),
     );
-    lines.iter().try_for_each(|line| print_line(&format!("cluster {id}: {line}")))?;
+    let name = if cluster == folder { cluster } else { format!("{cluster}, folder {folder}") };
+    lines.iter().try_for_each(|line| print_line(&format!("cluster {name}: {line}")))?;
     let newer = newer.iter().map(|(topic, ms)| describe_newer(topic, *ms));
-    gaps.iter().map(describe_gap).chain(newer).try_for_each(|line| print_line(&line))
+    describe_gaps(gaps).into_iter().chain(newer).try_for_each(|line| print_line(&line))
 }
 
-fn describe_gap(BackupGap { topic, after_ms, before_ms, cause }: &BackupGap) -> String {
-    let topic = if topic.is_empty() { "all topics" } else { topic };
+/// Neighbours that differ only in their topic share a line.
+fn describe_gaps(gaps: &[BackupGap]) -> Vec<String> {
+    let is_alike = |a: &BackupGap, b: &BackupGap| {
+        (a.after_ms, a.before_ms, &a.cause) == (b.after_ms, b.before_ms, &b.cause)
+    };
+    gaps.chunk_by(is_alike).map(describe_alike).collect()
+}
+
+fn describe_alike(gaps: &[BackupGap]) -> String {
+    let BackupGap { after_ms, before_ms, cause, .. } = &gaps[0];
+    let topics = Vec::from_iter(gaps.iter().map(|gap| gap.topic.as_str()));
+    let topic = if topics.contains(&"") { "all topics".to_owned() } else { topics.join(", ") };
     let start = if *after_ms == 0 {
         "from the start".to_owned()
     } else {
@@ -250,4 +274,22 @@ fn describe_gap(BackupGap { topic, after_ms, before_ms, cause }: &BackupGap) -> 
 
 fn describe_newer(topic: &str, through_ms: u64) -> String {
     format!("newer: {topic}, restorable through {}", Moment(through_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gaps_of_the_same_moments_and_cause_share_a_line() {
+        let gap = |topic: &str, cause: &str| BackupGap {
+            topic: topic.to_owned(),
+            cause: cause.to_owned(),
+            ..BackupGap::default()
+        };
+        assert_eq!(
+            describe_gaps(&[gap("a", "new"), gap("b", "new"), gap("c", "lost"), gap("", "lost")]),
+            ["gap: a, b, from the start: new", "gap: all topics, from the start: lost"]
+        );
+    }
 }

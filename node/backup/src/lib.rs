@@ -110,6 +110,20 @@ impl Backup {
         Ok(found.into_iter().map(|it| Backup::new(store.clone(), ClusterId(*it))).collect())
     }
 
+    /// Says what is wrong with `url` if its store has no backup of any cluster.
+    pub async fn why_none(store: &Store, url: &str) -> BackupResult<Option<String>> {
+        if !Self::find(store, "").await?.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(match url.trim_end_matches('/').rsplit_once('/') {
+            _ if store.folders().await?.is_empty() => format!("{url} is missing or empty"),
+            Some((parent, id)) if Uuid::parse_str(id).is_ok() => {
+                format!("{url} is one folder of a store; name {parent}, with --cluster {id}")
+            }
+            _ => format!("{url} has no folder of a cluster's backup"),
+        }))
+    }
+
     /// The newest manifest that can be read; `None` before the first round.
     pub async fn latest(&self) -> BackupResult<Option<Manifest>> {
         Ok(self.newest().await?.manifest)

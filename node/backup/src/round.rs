@@ -11,6 +11,9 @@ use quipu_proto::v1::{BackupGap, DeletedTopic};
 
 use crate::{erasures, group_in, is_past_gaps, restorable_ms, through_ms};
 
+/// The kinds of gaps that lost objects cause.
+pub(crate) const LOSSES: [Kind; 2] = [Kind::Missing, Kind::Damaged];
+
 /// What the leader knows when the uploads of a round have ended.
 pub struct Ended<'a> {
     /// Read AFTER the uploads: no pass removes an erasure's records before a manifest has it.
@@ -86,6 +89,7 @@ pub fn end_round(next: &mut Manifest, latest: &Manifest, ended: Ended<'_>) {
     next.deleted.retain(|deleted| deleted.through_ms >= since_ms.max(1));
     note_broken(&mut gaps, next, latest);
     close_repaired(&mut gaps, next);
+    note_lost_with_source(&mut gaps, next);
     gaps.retain(|gap| gap.moments.iter().any(|it| it.before_ms.is_none_or(|ms| ms > since_ms)));
     next.gaps = gaps;
     erasures::carry(next, ended.metadata);
@@ -188,7 +192,18 @@ pub(crate) fn deletion_gaps<'a>(
 fn close_repaired(gaps: &mut [Gap], next: &Manifest) {
     let damaged = next.groups.iter().filter(|group| is_damaged(group));
     let damaged = BTreeSet::from_iter(damaged.map(|group| &group.topic));
-    for gap in open_gaps(gaps, &[Kind::Missing, Kind::Damaged]) {
+    for gap in open_gaps(gaps, &LOSSES) {
         gap.before_ms = Some(next.finished_ms).filter(|_| !damaged.contains(&gap.topic));
+    }
+}
+
+/// Begins a gap for each topic that was still being copied from another folder when that lost its
+/// records. This backup never had them, so the gap has all its moments.
+fn note_lost_with_source(gaps: &mut Vec<Gap>, next: &Manifest) {
+    let mut open = BTreeSet::from_iter(open_gaps(gaps, &LOSSES).map(|it| it.topic.clone()));
+    let lost = next.groups.iter().filter(|it| it.is_copying && !it.lost.is_empty());
+    for group in lost.filter(|group| open.insert(group.topic.clone())) {
+        let cause = "the store of an earlier backup has lost some of its records".to_owned();
+        gaps.push(gap(Kind::Missing, &group.topic, next.since_ms.saturating_sub(1), cause));
     }
 }

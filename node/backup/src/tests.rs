@@ -241,3 +241,31 @@ async fn an_erasure_has_left_the_store_only_when_no_kept_object_is_older() {
     assert_eq!(collected.erased_id_last, 1);
     assert!(!leftover.exists());
 }
+
+#[tokio::test]
+async fn records_that_an_earlier_store_has_lost_are_a_gap_until_they_are_back() {
+    let mut cluster = with_two_topics().await;
+    cluster.set_lost_with_source("orders", true);
+    cluster.round().await;
+    let lost = cluster.round().await;
+    let gaps = public_gaps(&lost.gaps);
+    assert!(is_in_gap(&lost) && gaps.len() == 1 && gaps[0].topic == "orders", "{gaps:?}");
+    assert!(crate::round::covers(&gaps[0], lost.since_ms));
+    cluster.set_lost_with_source("orders", false);
+    cluster.round().await;
+    assert!(!is_in_gap(&cluster.round().await));
+}
+
+#[tokio::test]
+async fn a_url_without_backups_is_explained() {
+    let cluster = with_two_topics().await;
+    let why = async |below: &str| {
+        let url = format!("{}/{below}", cluster.url());
+        let store = node_objects::Store::new(node_objects::open(&url).unwrap());
+        crate::Backup::why_none(&store, &url).await.unwrap().unwrap_or_default()
+    };
+    let folder = cluster.backup.folder.to_string();
+    assert_eq!(why("").await, "");
+    assert!(why("mistyped").await.ends_with("is missing or empty"));
+    assert!(why(&folder).await.ends_with(&format!("{}, with --cluster {folder}", cluster.url())));
+}

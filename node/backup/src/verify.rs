@@ -12,13 +12,12 @@ use quipu_proto::v1::{BackupGap, RestoreOptions, RestoreRequest};
 
 use crate::check::{Checker, Faults};
 use crate::plan::{needs, newest_ms};
-use crate::round::{covers, gap, note_broken, open_gaps, public_gaps};
+use crate::round::{LOSSES, covers, gap, note_broken, open_gaps, public_gaps};
 use crate::{
     Backup, BackupError, BackupResult, Moment, Newest, REQUESTS_AT_ONCE, extend, group_in,
     through_ms,
 };
 
-const LOSSES: [Kind; 2] = [Kind::Missing, Kind::Damaged];
 /// The objects that the refusal of a restore names.
 const FAULTS_NAMED_MAX: usize = 10;
 

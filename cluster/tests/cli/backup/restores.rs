@@ -44,8 +44,35 @@ fn a_rehearsal_leaves_its_source_alone_and_a_take_over_fences_it() {
     let append = words("append orders --key ada --expect-version 2");
     assert!(old.fail(&append, "other\n").contains("has taken over"));
     until(|| health(&old).contains("taken_over"));
+    assert!(old.fail(&["backup", "now"], "").contains("has taken over"));
+    assert!(old.fail(&["backup", "enable", store.to_str().unwrap()], "").contains("--anew"));
     old.succeed(&["backup", "enable", "--anew"], "");
     old.succeed(&append, "other\n");
+}
+
+#[test]
+fn a_cluster_that_was_killed_in_its_second_backup_is_fenced_until_it_disables_that() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (old, store) = with_store(folders[0].path(), 1);
+    old.succeed(&["topic", "create", "orders"], "");
+    back_up(&old);
+    old.succeed(&["backup", "enable", store.to_str().unwrap(), "--anew"], "");
+    old.succeed(&["append", "orders"], "a\n");
+    back_up(&old);
+    let status = old.succeed(&["backup", "status"], "");
+    let folder = status.lines().find_map(|line| line.strip_prefix("folder: ")).unwrap();
+    let verified = old.succeed(&["backup", "verify", store.to_str().unwrap()], "");
+    assert!(verified.contains(&format!(", folder {folder}: whole")), "{verified}");
+    old.succeed(&["cluster", "kill", "1"], "");
+
+    let new = LocalCluster::start(folders[1].path());
+    assert!(restore(&new, &store.join("mistyped"), "").contains("is missing or empty"));
+    assert!(restore(&new, &store, &format!(" --cluster {folder}")).contains("takes over"));
+    old.succeed(&["cluster", "up"], "");
+    assert!(old.fail(&["append", "orders"], "b\n").contains("has taken over"));
+    let disabled = String::from_utf8(old.run(&["backup", "disable"], "").stderr).unwrap();
+    assert!(disabled.contains("takes appends again"), "{disabled}");
+    old.succeed(&["append", "orders"], "b\n");
 }
 
 #[test]

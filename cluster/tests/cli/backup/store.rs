@@ -110,6 +110,22 @@ fn without_the_tier_all_records_come_home_and_the_store_can_go() {
 }
 
 #[test]
+fn status_shows_a_deletion_and_a_change_of_the_tier_before_the_next_round() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, store) = with_store(folder.path(), 1);
+    ["orders", "scratch"].iter().for_each(|it| drop(local.succeed(&["topic", "create", it], "")));
+    local.succeed(&["append", "orders"], "a\n");
+    tier(&local, "orders");
+    // No round ends from here on.
+    fs::rename(&store, folder.path().join("away")).unwrap();
+    local.succeed(&words("topic set orders remote.storage.enable=false"), "");
+    local.succeed(&words("topic rm scratch --yes"), "");
+    let status = local.succeed(&["backup", "status"], "");
+    assert!(status.contains("off; partitions with records in the store alone: 1"), "{status}");
+    assert!(!status.lines().any(|line| line.starts_with("scratch")), "{status}");
+}
+
+#[test]
 fn a_deletion_and_an_erasure_say_that_the_backup_lacks_them() {
     let folder = tempfile::tempdir().unwrap();
     let (local, store) = with_store(folder.path(), 1);

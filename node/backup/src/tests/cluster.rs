@@ -134,6 +134,16 @@ impl Cluster {
         self.record(BackupChange::Round { sequence, erasure_id_last, status: Bytes::new() });
     }
 
+    pub(super) fn url(&self) -> &str {
+        self.folder.path().to_str().unwrap()
+    }
+
+    /// As the topic's leader reports a segment that it can't copy from another folder.
+    pub(super) fn set_lost_with_source(&mut self, topic: &str, is_lost: bool) {
+        let group = self.latest.groups.iter_mut().find(|it| it.topic == topic).unwrap();
+        (group.is_copying, group.lost) = (is_lost, Vec::from_iter(is_lost.then(Bytes::new)));
+    }
+
     pub(super) fn stall(&mut self, topic: &str) {
         self.stalled.insert(self.group(topic));
     }

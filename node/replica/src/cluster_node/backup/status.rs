@@ -7,12 +7,12 @@ use bytes::Bytes;
 use node_backup::{is_damaged, is_in_gap, public_gaps, through_ms};
 use node_core::cluster_report::group_name;
 use node_core::features::FeatureLevel;
-use node_core::ids::GroupId;
-use node_core::metadata::Job;
+use node_core::ids::{GroupId, TopicName};
+use node_core::metadata::{Job, MetadataState};
 use prost::Message as _;
 use quipu_proto::peer::v1::gap::Kind;
 use quipu_proto::peer::v1::{BackupProgress, GroupBackup, Manifest};
-use quipu_proto::v1::{BackupFailure, BackupGap, BackupStatus, Erasure, TopicStorage};
+use quipu_proto::v1::{BackupFailure, BackupStatus, Erasure, TopicStorage};
 
 use crate::cluster_node::ClusterNode;
 use node_runtime::limits;
@@ -42,6 +42,7 @@ impl ClusterNode {
         });
         let mut status = BackupStatus { store: store.to_owned(), ..status };
         status.folder = self.archive.folder().to_string();
+        status.topics.retain_mut(|topic| update_topic(topic, &metadata));
         status.successor = self.successor().map(|it| it.to_string()).unwrap_or_default();
         if metadata.level() >= FeatureLevel::BACKUP_RECORD {
             status.failures = self.job_failures();
@@ -214,7 +215,7 @@ impl ClusterNode {
         let status = BackupStatus {
             topics: topics.collect(),
             deleted: latest.deleted.clone(),
-            gaps: lost_with_source(latest).chain(public_gaps(&latest.gaps)).collect(),
+            gaps: public_gaps(&latest.gaps),
             warnings: Vec::from_iter(self.archive.keeps_deleted().then(|| VERSIONED.to_owned())),
             ..window_of(latest)
         };
@@ -263,16 +264,18 @@ pub(super) fn recorded_status(manifest: &Manifest) -> Bytes {
     status.encode_to_vec().into()
 }
 
-/// The topics that were still being copied from another folder when that lost their records. No
-/// scrub of this folder opens a gap for them.
-fn lost_with_source(manifest: &Manifest) -> impl Iterator<Item = BackupGap> {
-    let groups = manifest.groups.iter().filter(|it| it.is_copying && !it.lost.is_empty());
-    BTreeSet::from_iter(groups.map(|group| &group.topic)).into_iter().map(|topic| BackupGap {
-        topic: topic.clone(),
-        after_ms: manifest.since_ms.saturating_sub(1),
-        before_ms: None,
-        cause: "the store of an earlier backup has lost some of its records".to_owned(),
-    })
+/// Takes in a change of the tier since the last round. Returns false if the topic is deleted.
+fn update_topic(topic: &mut TopicStorage, metadata: &MetadataState) -> bool {
+    let name = topic.topic.parse::<TopicName>().ok();
+    let Some(record) = name.and_then(|name| metadata.topics().get(&name)) else { return false };
+    if record.config.is_tiered() {
+        topic.recalling_partitions = 0;
+    } else if topic.is_tiered {
+        // Only the next round can tell which partitions have all their records.
+        topic.recalling_partitions = record.partitions.len().try_into().unwrap_or(u32::MAX);
+    }
+    topic.is_tiered = record.config.is_tiered();
+    true
 }
 
 fn window_of(manifest: &Manifest) -> BackupStatus {

@@ -117,6 +117,11 @@ impl ClusterNode {
         let (topic, own, mut found) = (&request.topic, self.archive.folder(), Vec::new());
         let is_named = !request.cluster_id.is_empty();
         let mut backups = Backup::find(&store, &request.cluster_id).await?;
+        if backups.is_empty()
+            && let Some(why) = Backup::why_none(&store, url).await?
+        {
+            return Err(refused(why));
+        }
         backups.sort_by_key(|backup| backup.folder != own);
         let mut fault = None;
         for backup in backups {
