@@ -4,18 +4,19 @@
 //! With `--follow`, a consumer of the client library waits for new records.
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::{StreamExt as _, TryStreamExt as _};
 use quipu_client::{
-    Client, ConsumeError, ConsumedRecord, Consumer, ConsumerConfig, FetchOptions, ReadError,
-    ReadLevel, StartAt,
+    Client, ConsumeError, ConsumedRecord, Consumer, ConsumerConfig, FetchOptions, Fetched,
+    ReadError, ReadLevel, StartAt,
 };
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::args::{DEFAULT_FORMAT, GlobalArgs, KEY_FORMAT, LevelArg, OnGap, ReadArgs};
 use crate::commands::printer::{self, Printer};
@@ -34,6 +35,9 @@ const FETCH_BYTES: u32 = 1 << 20;
 
 /// Longest time that a fetch waits for records on a lagging replica.
 const FETCH_WAIT: Duration = Duration::from_millis(500);
+
+/// A fetch that takes longer gets a note.
+const FETCH_LATE: Duration = Duration::from_secs(10);
 
 /// The read fails if a replica makes no progress for this long.
 const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -200,16 +204,7 @@ impl Reader {
         let mut next = self.range.start;
         let mut progress_at = Instant::now();
         while next < self.range.end {
-            let options = self.options.clone();
-            let fetched = match &self.filter {
-                Some(filter) => {
-                    self.client
-                        .fetch_where((&self.topic, self.partition), next, filter, options)
-                        .await
-                }
-                None => self.client.fetch(&self.topic, self.partition, next, options).await,
-            };
-            let fetched = match fetched {
+            let fetched = match self.fetch(next).await {
                 Err(ReadError::OffsetOutOfRange { log_start_offset, .. })
                     if self.on_gap == OnGap::Start && log_start_offset > next =>
                 {
@@ -259,6 +254,24 @@ impl Reader {
             }
         }
         Ok(())
+    }
+
+    /// Says so if the answer is late, because the client repeats a failed fetch for a long time.
+    async fn fetch(&self, offset: u64) -> Result<Fetched, ReadError> {
+        let (topic, partition, options) = (&self.topic, self.partition, self.options.clone());
+        let mut fetch = pin!(async {
+            match &self.filter {
+                Some(filter) => {
+                    self.client.fetch_where((topic, partition), offset, filter, options).await
+                }
+                None => self.client.fetch(topic, partition, offset, options).await,
+            }
+        });
+        if let Ok(fetched) = timeout(FETCH_LATE, &mut fetch).await {
+            return fetched;
+        }
+        note(&format!("{topic}/{partition}: offset {offset} is late; see `quipu cluster health`"));
+        fetch.await
     }
 
     /// Handles a corrupt batch at `offset`: returns the offset after it with `--skip-malformed`,

@@ -22,7 +22,7 @@ const OFFSETS_AT_ONCE: usize = 32;
 
 /// Ends a description by default, since a record may remain visible past its retention.
 const RETENTION_NOTE: &str = "Retention works in steps: a record past its limit may stay until\n\
-    the step it belongs to is over, at most 64 MiB or 10 minutes later.";
+    the step it belongs to is over, at most checkpoint.bytes or checkpoint.ms later.";
 
 /// Replaces [`RETENTION_NOTE`] for `cleanup.policy=compact`.
 const COMPACTION_NOTE: &str = "With cleanup.policy=compact this topic keeps at least the last\n\
@@ -319,7 +319,7 @@ mod tests {
             groups that read it: billing, board
 
             Retention works in steps: a record past its limit may stay until
-            the step it belongs to is over, at most 64 MiB or 10 minutes later.
+            the step it belongs to is over, at most checkpoint.bytes or checkpoint.ms later.
         "#]]
         .assert_eq(&description(&topic, &[], &partitions, Some(&readers)));
         assert!(description(&topic, &[], &partitions, Some(&[])).contains("read it: none\n"));

@@ -219,7 +219,7 @@ impl ApiError {
 
     pub(crate) fn not_initialized() -> Self {
         let message = "this node belongs to no cluster yet; form one with `quipu cluster init`, \
-                       or start the node with --join";
+                       or wait until it has joined the one that its --join names";
         Self::new(ErrorCode::NotInitialized, message)
     }
 
