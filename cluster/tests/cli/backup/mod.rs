@@ -161,6 +161,8 @@ fn a_missing_segment_is_reported_by_health_and_by_a_quick_verification() {
     until(|| health(&local).contains("store_damaged"));
     drop(reader.kill());
     assert_eq!(reader.wait_with_output().unwrap().stdout, b"");
+    let deleted = String::from_utf8(local.run(&words("topic rm orders --yes"), "").stderr).unwrap();
+    assert!(deleted.contains("whose objects are damaged"), "{deleted}");
 }
 
 #[test]

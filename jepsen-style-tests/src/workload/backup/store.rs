@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use node_backup::{Backup, Verified};
 use node_objects::Store;
-use quipu_client::Client;
+use quipu_client::{AdminError, Client, RestoreOptions, RestoreRequest};
 use tokio::time::{sleep, timeout};
 
 use super::vault::VAULT;
@@ -32,6 +32,8 @@ pub struct StoreOperator {
     url: Cell<&'static str>,
     /// Whether the store has lost an object without which the rounds may stop.
     may_need_new_backup: Cell<bool>,
+    /// Whether the cluster's store will never answer again.
+    is_gone: Cell<bool>,
     /// When the store lacked objects that it had been given.
     losses: RefCell<Vec<Span>>,
     findings: RefCell<Vec<(&'static str, String)>>,
@@ -55,6 +57,7 @@ impl StoreOperator {
             is_on: Cell::default(),
             url: Cell::new(FIRST_URL),
             may_need_new_backup: Cell::default(),
+            is_gone: Cell::default(),
             losses: RefCell::default(),
             findings: RefCell::default(),
             verifications: Cell::default(),
@@ -84,7 +87,15 @@ impl StoreOperator {
     /// recover by itself.
     pub async fn repair(&self, client: &Client) -> anyhow::Result<()> {
         if self.may_need_new_backup.get() && back_up(client).await.is_err() {
-            client.admin().begin_backup(self.url.get()).await?;
+            let begun = client.admin().begin_backup(self.url.get()).await;
+            // Only the operator knows that a restore waits for a store that will not return.
+            let is_in_the_way = |error: &AdminError| error.to_string().contains("restore --cancel");
+            if self.is_gone.get() && begun.as_ref().is_err_and(is_in_the_way) {
+                let cancel = RestoreOptions { cancel: true, ..RestoreOptions::default() };
+                client.admin().restore_with(&RestoreRequest::default(), &cancel).await?;
+            }
+            begun?;
+            self.is_gone.set(false);
             self.may_need_new_backup.set(false);
             self.new_backups.update(|count| count + 1);
         }
@@ -190,6 +201,7 @@ impl StoreOperator {
             StoreFaultKind::Emptied | StoreFaultKind::Gone => {
                 store.names().iter().for_each(|name| store.lose(name));
                 store.set_reachable(kind == StoreFaultKind::Emptied);
+                self.is_gone.set(kind == StoreFaultKind::Gone);
                 if kind == StoreFaultKind::Gone || rng.bool() {
                     self.url.set(SECOND_URL);
                 }

@@ -101,20 +101,22 @@ impl ClusterNode {
             let own = status.topics.iter().find(|it| it.topic == topic.as_str());
             own.map(|own| own.through_ms).filter(|_| status.through_ms.is_some())
         };
+        let is_damaged = |it: &BackupStatus| it.damaged.iter().any(|name| name == topic.as_str());
         let has_topic = |status: &BackupStatus, ms| {
-            has_reached(status, ms)
-                || (through_ms(status) >= Some(ms)
-                    && !status.damaged.iter().any(|it| it == topic.as_str()))
+            has_reached(status, ms) || (through_ms(status) >= Some(ms) && !is_damaged(status))
         };
+        // No round completes a damaged topic, and its owner must be able to delete it.
+        let ends_wait = |status: &BackupStatus, ms| is_damaged(status) || has_topic(status, ms);
         if self.archive.check_up().is_ok() {
             let moment_ms =
-                self.back_up_until(Instant::now() + limits::BACKUP_AWAITED, has_topic).await;
+                self.back_up_until(Instant::now() + limits::BACKUP_AWAITED, ends_wait).await;
             if moment_ms.is_ok_and(|ms| has_topic(&self.backup_status(), ms)) {
                 return None;
             }
         }
         let status = self.backup_status();
         let lacked = match through_ms(&status).or(status.through_ms) {
+            _ if is_damaged(&status) => format!("records of {topic}, whose objects are damaged"),
             Some(ms) => format!("the records of {topic} after {}", node_backup::Moment(ms)),
             None => format!("all records of {topic}"),
         };
