@@ -92,6 +92,10 @@ impl Operator {
         self.last_members.wait().await;
         self.require_old_nodes_gone().await?;
         if plan.changes_members() {
+            // A restored replica may wait for a store that is gone, and its group's move with it.
+            if let Some(workload) = self.backup.as_ref().filter(|it| it.store.is_gone()) {
+                Box::pin(backup::require_new_backup(&client, workload)).await?;
+            }
             self.require_settled(&client, plan).await?;
         }
         let all = 0..plan.topic.partitions;

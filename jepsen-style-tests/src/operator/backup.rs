@@ -27,8 +27,7 @@ pub(super) async fn require_all(
     if !store.is_on() {
         return Ok(());
     }
-    let repaired = require("a new backup", WITHIN, async || store.repair(client).await);
-    repaired.await.map_err(named("no-new-backup"))?;
+    require_new_backup(client, backup).await?;
     require_restores_ended(client, backup).await?;
     for family in families {
         for _ in 0..AUDITS {
@@ -71,6 +70,15 @@ pub(super) async fn require_all(
         store.verify().await
     })
     .await
+}
+
+/// Does nothing unless a loss has stopped the rounds.
+pub(super) async fn require_new_backup(
+    client: &Client,
+    backup: &BackupWorkload,
+) -> Result<(), Violation> {
+    let repaired = require("a new backup", WITHIN, async || backup.store.repair(client).await);
+    repaired.await.map_err(named("no-new-backup"))
 }
 
 /// Asks for all of them in each attempt, because any of them may be the one that runs.

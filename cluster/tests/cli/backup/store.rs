@@ -126,6 +126,23 @@ fn status_shows_a_deletion_and_a_change_of_the_tier_before_the_next_round() {
 }
 
 #[test]
+fn a_node_that_has_missed_a_restore_gets_its_replica_after_the_store_is_gone() {
+    let folder = tempfile::tempdir().unwrap();
+    let ((local, store), second) = (with_store(folder.path(), 3), folder.path().join("second"));
+    local.succeed(&["topic", "create", "orders"], "");
+    local.succeed(&["append", "orders"], "a\n");
+    local.succeed(&["backup", "now"], "");
+    local.succeed(&["cluster", "kill", "3"], "");
+    local.succeed(&words("restore --topic orders --as copy"), "");
+    // Requests to a file fail, as those to a bucket whose server is gone.
+    fs::rename(&store, folder.path().join("lost")).unwrap();
+    fs::write(&store, "").unwrap();
+    local.succeed(&["backup", "enable", second.to_str().unwrap(), "--anew"], "");
+    local.succeed(&["cluster", "up"], "");
+    until(|| local.run(&words("read copy --node 3 -f %s,"), "").stdout == b"a,");
+}
+
+#[test]
 fn a_deletion_and_an_erasure_say_that_the_backup_lacks_them() {
     let folder = tempfile::tempdir().unwrap();
     let (local, store) = with_store(folder.path(), 1);

@@ -69,6 +69,10 @@ impl StoreOperator {
         self.is_on.get()
     }
 
+    pub fn is_gone(&self) -> bool {
+        self.is_gone.get()
+    }
+
     /// When the faults end, the store is as healthy as it will get.
     pub(super) async fn run(&self, client: &Client, worker: Worker) {
         let work = async {
