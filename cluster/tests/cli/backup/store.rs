@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use super::{health, tier, with_store};
 use crate::integrity::{search, until};
@@ -30,6 +31,33 @@ fn nothing_goes_into_the_mount_point_of_a_store_that_is_unmounted() {
     tier(&local, "orders");
     assert_eq!(values(&local, "orders"), "a,MARKED,");
     until(|| !health(&local).contains("_failing"));
+}
+
+#[test]
+fn a_manifest_that_went_into_the_mount_point_does_not_make_that_the_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let ((local, store), share) = (with_store(folder.path(), 1), folder.path().join("share"));
+    let (data, earlier) = (folder.path().join("quipu/node-1/data"), folder.path().join("earlier"));
+    local.succeed(&["backup", "now"], "");
+    local.succeed(&["cluster", "down"], "");
+    assert!(Command::new("cp").arg("-a").arg(&data).arg(&earlier).status().unwrap().success());
+    local.succeed(&["cluster", "up"], "");
+    local.succeed(&["backup", "now"], "");
+    local.succeed(&["cluster", "down"], "");
+    // As if the share was unmounted during the last upload: the node has not recorded that round.
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(&earlier, &data).unwrap();
+    let is_manifest = |path: &PathBuf| {
+        path.parent().unwrap().ends_with("manifests") && !path.to_str().unwrap().contains('#')
+    };
+    let last = search(&store, "").into_iter().filter(is_manifest).max().unwrap();
+    fs::rename(&store, &share).unwrap();
+    fs::create_dir_all(last.parent().unwrap()).unwrap();
+    fs::copy(share.join(last.strip_prefix(&store).unwrap()), &last).unwrap();
+
+    local.succeed(&["cluster", "up"], "");
+    until(|| local.succeed(&["backup", "status"], "").contains("lacks round"));
+    assert_eq!(search(&store, ""), [last]);
 }
 
 #[test]

@@ -196,13 +196,20 @@ impl ClusterNode {
             rounds.is_lost.store(false, Ordering::Relaxed);
             return Ok((latest, published));
         }
-        let newest = match backup.newest().await {
+        let mut newest = match backup.newest().await {
             Err(error) if error.is_loss() => None,
             newest => Some(newest?).filter(|it| it.sequence >= published || believes),
         };
+        // A later manifest proves nothing: its upload may have gone into an empty mount point.
+        let is_later = |it: &Manifest| (it.oldest.max(1)..it.sequence).contains(&published);
+        if newest.as_ref().is_some_and(|it| it.manifest.as_ref().is_some_and(is_later))
+            && !(believes || backup.has_manifest(published).await?)
+        {
+            newest = None;
+        }
         rounds.is_lost.store(newest.is_none(), Ordering::Relaxed);
         let newest = newest.ok_or_else(|| self.archive.lacks(published.max(1)))?;
-        if newest.sequence == 0 {
+        if published == 0 {
             self.archive.proven().await?;
         }
         let latest = Arc::new(newest.manifest.unwrap_or_default());
