@@ -270,9 +270,6 @@ fn update_topic(topic: &mut TopicStorage, metadata: &MetadataState) -> bool {
     let Some(record) = name.and_then(|name| metadata.topics().get(&name)) else { return false };
     if record.config.is_tiered() {
         topic.recalling_partitions = 0;
-    } else if topic.is_tiered {
-        // Only the next round can tell which partitions have all their records.
-        topic.recalling_partitions = record.partitions.len().try_into().unwrap_or(u32::MAX);
     }
     topic.is_tiered = record.config.is_tiered();
     true

@@ -238,7 +238,8 @@ impl ClusterNode {
         group.remote_bytes = remote.map_or(0, |sealed| sealed.bytes);
         group.is_copying =
             remote.is_some_and(|it| it.own_end(self.archive.folder()) < it.offsets.end);
-        group.is_recalling = !partition.config().is_tiered() && !view.is_local();
+        // Also with the tier, which may be turned off while no round can end.
+        group.is_recalling = !view.is_local();
         group.erased_id = view.sealed.as_ref().map_or(0, |it| it.last_pass.erased_id_last);
         group.failure = partition.store_failure().unwrap_or(std::mem::take(&mut group.failure));
         let lost = &mut *partition.lost_segments();
