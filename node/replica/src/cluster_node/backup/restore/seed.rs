@@ -105,11 +105,9 @@ impl ClusterNode {
             return Ok(());
         }
         let _permit = self.backup.seeds.permits.acquire().await;
-        let mut folder = folder_of(name)?.0;
         let seeded = async {
             let plan = self.load_plan(name).await?;
             let source = self.source_of(&plan, name).await?;
-            folder = source.folder;
             let topic = plan.topics.iter().find(|it| it.new_name == topic.as_str());
             let partition = topic.and_then(|topic| topic.partitions.get(number as usize));
             let found = topic.zip(partition.and_then(|partition| partition.chain.as_ref()));
@@ -127,13 +125,9 @@ impl ClusterNode {
             };
             seed.run(&plan, topic, number).await
         };
-        let seeded = seeded.await;
-        // Only the cluster's own backup is sure to answer again, or else to be begun anew.
-        let is_own = self.archive.is_on() && folder == self.archive.folder();
-        let is_lost = |error: &StepError| matches!(error, StepError::Refused(_)) || !is_own;
-        match seeded {
-            // The backup has expired or ended meanwhile, but the other founders have it all.
-            Err(error) if is_lost(&error) && self.live_leader_of(group).is_some() => {
+        match seeded.await {
+            // The backup has expired, or its store may never answer, but the leader has it all.
+            Err(_) if self.live_leader_of(group).is_some() => {
                 replica.founders.clear();
                 Ok(())
             }
