@@ -25,8 +25,9 @@ pub struct LostDisk {
     pub down_ms: u64,
 }
 
-/// The free space of a full disk, which is below a node's reserve.
-const LEFT_BYTES: u64 = 8 << 20;
+/// The free space of a full disk, which is below a node's reserve. It holds what an overload writes
+/// in the second before the node notices; [`super::failing_disk`] has the disk that runs out.
+const LEFT_BYTES: u64 = 64 << 20;
 
 /// A node is killed, some of its stored entries are corrupted, and it restarts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
