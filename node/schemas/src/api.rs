@@ -115,6 +115,10 @@ impl Api {
             StatusCode::NOT_FOUND if matches!(error, Ok(40400..40500)) => {
                 Err(FetchError::Missing(path.to_owned()))
             }
+            // The registry has read the request, and would refuse it again.
+            StatusCode::UNPROCESSABLE_ENTITY if matches!(error, Ok(42200..42300)) => {
+                Err(FetchError::Unusable(format!("the registry answers {status} for {path}")))
+            }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(FetchError::Unavailable(
                 format!("it answers {status}; check the node's schema-registry-login"),
             )),

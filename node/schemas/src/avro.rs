@@ -9,7 +9,8 @@ use std::fmt::Debug;
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::schema::{Name, NamesRef, ResolvedSchema};
 use apache_avro::types::Value;
-use apache_avro::{BigDecimal, Schema};
+use apache_avro::validator;
+use apache_avro::{AvroResult, BigDecimal, Schema};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use chrono::{DateTime, NaiveDate};
@@ -33,6 +34,9 @@ pub(crate) struct AvroSchema {
     references: Vec<Schema>,
 }
 
+/// Accepts every name. Registries take letters beyond ASCII, and Debezium's names may have dashes.
+struct AnyName;
+
 /// A value with its schema, which has the scale of a decimal.
 #[derive(Clone, Copy)]
 struct Typed<'a> {
@@ -43,13 +47,21 @@ struct Typed<'a> {
 
 impl AvroSchema {
     pub(crate) fn compile(source: &Source) -> Result<AvroSchema, String> {
-        // Both limits are global, and only the first call sets them.
+        // These settings are global, and only the first call sets them.
         apache_avro::util::max_allocation_bytes(limits::DECODED_VALUE_BYTES_MAX);
         apache_avro::util::max_decode_recursion_depth(DEPTH_MAX);
-        let texts = source.references.iter().map(|(_, text)| with_uuids_as_text(text));
+        drop(validator::set_schema_name_validator(Box::new(AnyName)));
+        drop(validator::set_schema_namespace_validator(Box::new(AnyName)));
+        drop(validator::set_enum_symbol_name_validator(Box::new(AnyName)));
+        drop(validator::set_record_field_name_validator(Box::new(AnyName)));
+        let texts = source.references.iter().map(|(name, text)| match for_decoding(text)? {
+            // The parser would panic.
+            schema if schema["type"].is_object() => Err(format!("{name} is no named type")),
+            schema => Ok(schema.to_string()),
+        });
         let texts = texts.collect::<Result<Vec<_>, _>>()?;
         let (root, mut unordered) =
-            Schema::parse_str_with_list(&with_uuids_as_text(&source.text)?, texts)
+            Schema::parse_str_with_list(&for_decoding(&source.text)?.to_string(), texts)
                 .map_err(|error| error.to_string())?;
         let mut references: Vec<Schema> = Vec::new();
         while let Some(at) = unordered.iter().position(|next| resolve(&references, next).is_ok()) {
@@ -76,26 +88,60 @@ impl AvroSchema {
     }
 }
 
-/// Removes the logical type `uuid` from strings. The decoder would change an id to lower case, and
-/// refuse any other text, which writers don't check.
-fn with_uuids_as_text(schema: &str) -> Result<String, String> {
+/// Removes what decoding does not need, and the parser checks more strictly than a registry does.
+fn for_decoding(schema: &str) -> Result<Json, String> {
     let mut schema: Json = serde_json::from_str(schema).map_err(|error| error.to_string())?;
     let mut open = vec![&mut schema];
     while let Some(part) = open.pop() {
+        // The decoder would change a UUID to lower case and refuse other text, which writers allow.
         let is_uuid = part["type"] == "string" && part["logicalType"] == "uuid";
+        if part["type"] == "error" && part["fields"].is_array() {
+            part["type"] = "record".into();
+        }
         match part {
-            Json::Object(members) if is_uuid => drop(members.remove("logicalType")),
-            Json::Object(members) => open.extend(members.values_mut()),
+            Json::Object(members) => {
+                members.retain(|name, value| match name.as_str() {
+                    "default" | "doc" => false,
+                    "logicalType" => value.is_string() && !is_uuid,
+                    _ => true,
+                });
+                open.extend(members.values_mut());
+            }
             Json::Array(items) => open.extend(items),
             _ => {}
         }
     }
-    Ok(schema.to_string())
+    Ok(schema)
 }
 
 fn resolve<'a>(references: &'a [Schema], last: &'a Schema) -> Result<ResolvedSchema<'a>, String> {
     let all = references.iter().chain([last]).collect();
     ResolvedSchema::new_with_schemata(all).map_err(|error| error.to_string())
+}
+
+impl validator::SchemaNameValidator for AnyName {
+    /// Returns where the name begins after its namespace.
+    fn validate(&self, full_name: &str) -> AvroResult<usize> {
+        Ok(full_name.rfind('.').map_or(0, |dot| dot + 1))
+    }
+}
+
+impl validator::SchemaNamespaceValidator for AnyName {
+    fn validate(&self, _: &str) -> AvroResult<()> {
+        Ok(())
+    }
+}
+
+impl validator::EnumSymbolNameValidator for AnyName {
+    fn validate(&self, _: &str) -> AvroResult<()> {
+        Ok(())
+    }
+}
+
+impl validator::RecordFieldNameValidator for AnyName {
+    fn validate(&self, _: &str) -> AvroResult<()> {
+        Ok(())
+    }
 }
 
 impl<'a> Typed<'a> {
@@ -162,7 +208,7 @@ fn time<S: Serializer>(time: Option<impl Debug>, stored: i64, json: S) -> Result
     }
 }
 
-fn number<S: Serializer>(decimal: &BigDecimal, json: S) -> Result<S::Ok, S::Error> {
+pub(crate) fn number<S: Serializer>(decimal: &BigDecimal, json: S) -> Result<S::Ok, S::Error> {
     if decimal.as_bigint_and_scale().0.bits() > DECIMAL_BITS_MAX {
         return Err(S::Error::custom(format!("a decimal has more than {DECIMAL_BITS_MAX} bits")));
     }

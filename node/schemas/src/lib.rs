@@ -6,10 +6,13 @@
 //!
 //! - `registry` is the cache; `api` makes the requests of Confluent's REST API.
 //! - `schema` compiles what they return; `avro` and `protobuf` decode.
+//! - `protobuf_imports` has the files that need no reference; `protobuf_json` writes the JSON.
 
 mod api;
 mod avro;
 mod protobuf;
+mod protobuf_imports;
+mod protobuf_json;
 mod registry;
 mod schema;
 #[cfg(test)]

@@ -1,48 +1,31 @@
-//! Converts Protobuf to JSON, with the field names of the `.proto` file.
-//!
-//! Unlike in Protobuf's own JSON, 64-bit integers are numbers and fields with their default value
-//! are present, so that `data.amount == 0` holds.
+//! Compiles the Protobuf schemas that a registry accepts, and finds a value's message type.
+//! `protobuf_json` converts the message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::prost_types::field_descriptor_proto::Label;
-use prost_reflect::prost_types::{DescriptorProto, FieldDescriptorProto, MessageOptions};
-use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, SerializeOptions};
+use prost_reflect::prost_types::{
+    DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, MessageOptions, UninterpretedOption,
+};
+use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor};
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
 use protox::{Compiler, Error};
-use serde::{Serialize, Serializer};
 
+use crate::protobuf_imports;
+use crate::protobuf_json::AsJson;
 use crate::schema::{Source, json_of};
 
 /// The name under which the schema itself is compiled.
 const ROOT: &str = "(schema)";
-
-const OPTIONS: SerializeOptions = SerializeOptions::new()
-    .use_proto_field_name(true)
-    .stringify_64_bit_integers(false)
-    .skip_default_fields(false);
-
-/// Messages of `google/type`, for which serializers register no reference. Their fields are
-/// numbered in this order.
-const COMMON_TYPES: [(&str, &[&str]); 6] = [
-    ("Date", &["int32 year", "int32 month", "int32 day"]),
-    ("Decimal", &["string value"]),
-    ("Fraction", &["int64 numerator", "int64 denominator"]),
-    ("LatLng", &["double latitude", "double longitude"]),
-    ("Money", &["string currency_code", "int64 units", "int32 nanos"]),
-    ("TimeOfDay", &["int32 hours", "int32 minutes", "int32 seconds", "int32 nanos"]),
-];
 
 pub(crate) struct ProtobufSchema(FileDescriptor);
 
 /// The texts of `.proto` files, by the names under which they are imported.
 struct Files(BTreeMap<String, String>);
 
-struct AsJson(DynamicMessage);
-
 impl ProtobufSchema {
     pub(crate) fn compile(source: &Source) -> Result<ProtobufSchema, String> {
-        let mut files = BTreeMap::from(COMMON_TYPES.map(common_type_file));
+        let mut files = BTreeMap::from_iter(protobuf_imports::files());
         files.extend(source.references.iter().cloned());
         files.insert(ROOT.to_owned(), source.text.clone());
         let mut resolver = ChainFileResolver::new();
@@ -58,7 +41,7 @@ impl ProtobufSchema {
         let message = self.message(&mut payload).ok_or("the schema lacks its message type")?;
         let message =
             DynamicMessage::decode(message, payload).map_err(|error| error.to_string())?;
-        json_of(&AsJson(message))
+        json_of(&AsJson(&message))
     }
 
     /// Reads which message of the file the payload is: a count, and that many indexes of nested
@@ -78,16 +61,45 @@ impl FileResolver for Files {
     fn open_file(&self, name: &str) -> Result<File, Error> {
         let text = self.0.get(name).ok_or_else(|| Error::file_not_found(name))?;
         let mut file = File::from_source(name, text)?.file_descriptor_proto().clone();
+        (file.options, file.service, file.source_code_info) = (None, Vec::new(), None);
         file.message_type.iter_mut().for_each(restore_maps);
+        file.message_type.iter_mut().for_each(adapt_message);
+        file.enum_type.iter_mut().for_each(adapt_enum);
+        file.extension.iter_mut().for_each(|extension| extension.options = None);
         Ok(File::from_file_descriptor_proto(file))
     }
 }
 
-fn common_type_file((message, fields): (&str, &[&str])) -> (String, String) {
-    let fields = fields.iter().zip(1..).map(|(field, number)| format!("{field} = {number};"));
-    let fields = String::from_iter(fields);
-    let text = format!("syntax = 'proto3'; package google.type; message {message} {{{fields}}}");
-    (format!("google/type/{}.proto", message.to_lowercase()), text)
+/// Removes the options that decoding does not need. A registry does not check them, and Confluent's
+/// own change between its releases. The decoder reads packed and unpacked lists alike.
+fn adapt_message(message: &mut DescriptorProto) {
+    if let Some(options) = &mut message.options {
+        options.uninterpreted_option.retain(|option| is_named(option, "map_entry"));
+    }
+    let mut names = BTreeSet::new();
+    for field in &mut message.field {
+        (field.options, field.json_name) = (None, field.name.clone());
+        // The compiler refuses `_id` beside `id`, or `ID`, which tables and documents do have.
+        if !names.insert(field.name().replace('_', "").to_lowercase()) {
+            field.name = Some(format!("renamed_field_{}", field.number()));
+        }
+    }
+    message.extension.iter_mut().for_each(|extension| extension.options = None);
+    message.extension_range.iter_mut().for_each(|range| range.options = None);
+    message.oneof_decl.iter_mut().for_each(|oneof| oneof.options = None);
+    message.enum_type.iter_mut().for_each(adapt_enum);
+    message.nested_type.iter_mut().for_each(adapt_message);
+}
+
+fn adapt_enum(of: &mut EnumDescriptorProto) {
+    if let Some(options) = &mut of.options {
+        options.uninterpreted_option.retain(|option| is_named(option, "allow_alias"));
+    }
+    of.value.iter_mut().for_each(|value| value.options = None);
+}
+
+fn is_named(option: &UninterpretedOption, name: &str) -> bool {
+    matches!(&option.name[..], [only] if !only.is_extension && only.name_part == name)
 }
 
 /// Karapace returns `map<K, V> tags` as the `repeated TagsEntry tags` that `protoc` makes of it,
@@ -106,11 +118,5 @@ fn restore_maps(message: &mut DescriptorProto) {
         if fields == [("key", 1), ("value", 2)] && message.field.iter().any(is_its_list) {
             nested.options = Some(MessageOptions { map_entry: Some(true), ..Default::default() });
         }
-    }
-}
-
-impl Serialize for AsJson {
-    fn serialize<S: Serializer>(&self, json: S) -> Result<S::Ok, S::Error> {
-        self.0.serialize_with_options(json, &OPTIONS)
     }
 }

@@ -115,6 +115,10 @@ impl Schemas for SchemaRegistry {
 impl Shared {
     /// The lack of a schema is forgotten after a while, since the registry may get it later.
     fn cached(&self, id: u32) -> Option<Result<Arc<Schema>, String>> {
+        // Ids are signed. For a greater one, a registry answers like a server that is no registry.
+        if i32::try_from(id).is_err() {
+            return Some(Err("no registry has so great an id".to_owned()));
+        }
         let cache = self.cache.lock();
         let Cached { schema, fetched_at, .. } = cache.get(&id)?;
         let is_valid = schema.is_ok() || fetched_at.elapsed() < limits::MISSING_SCHEMA_KEPT;

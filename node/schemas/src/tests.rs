@@ -16,7 +16,7 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
-use crate::{SchemaRegistries, SchemaRegistry};
+use crate::{SchemaRegistries, SchemaRegistry, protobuf_imports};
 use node_runtime::config::RegistryAccess;
 use node_runtime::env::{Listener, Network, Socket};
 use node_runtime::limits;
@@ -93,6 +93,12 @@ fn with_avro(schema: &Value) -> (Arc<FakeRegistry>, SchemaRegistry) {
     (fake, registry)
 }
 
+fn with_protobuf(schema: &str) -> SchemaRegistry {
+    let (fake, registry) = start(RegistryAccess::default());
+    fake.answer("/schemas/ids/1", 200, json!({ "schema": schema, "schemaType": "PROTOBUF" }));
+    registry
+}
+
 fn record(name: &str, fields: &Value) -> Value {
     let fields = fields.as_object().unwrap().iter();
     let fields = Vec::from_iter(fields.map(|(name, kind)| json!({ "name": name, "type": kind })));
@@ -149,6 +155,90 @@ async fn a_common_protobuf_type_needs_no_reference() {
     fake.answer("/schemas/ids/1", 200, json!({ "schema": schema, "schemaType": "PROTOBUF" }));
     let order = decode(&registry, b"\0\x0a\x07\x0a\x03EUR\x10\x05").await.unwrap();
     assert_eq!(order, r#"{"price":{"currency_code":"EUR","units":5,"nanos":0}}"#);
+}
+
+#[tokio::test(start_paused = true)]
+async fn every_built_in_import_compiles() {
+    let imports = protobuf_imports::files().map(|(name, _)| format!("import '{name}';"));
+    let imports = String::from_iter(imports);
+    let schema = format!("syntax = 'proto3'; {imports} message A {{ google.type.Month m = 1; }}");
+    assert_eq!(decode(&with_protobuf(&schema), b"\0\x08\x05").await.unwrap(), r#"{"m":"MAY"}"#);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_protobuf_of_kafka_connect_is_read_with_its_decimals_as_numbers() {
+    let registry = with_protobuf(
+        r#"syntax = "proto3"; package db.shop;
+        import "confluent/meta.proto"; import "confluent/type/decimal.proto";
+        option (confluent.file_meta) = { doc: "a" };
+        message Value {
+          option (confluent.message_meta) = { of_a_later_release: 1 };
+          int32 id = 1 [(confluent.field_meta) = { params: [{ key: "a", value: "int16" }] }];
+          confluent.type.Decimal price = 2;
+          map<string, confluent.type.Decimal> taxes = 3;
+          int32 _id = 4;
+        }"#,
+    );
+    let payload = b"\0\x08\x07\x12\x06\x0a\x02\xfb\x2e\x18\x02\x1a\x05\x0a\x01a\x12\0\x20\x09";
+    let expected = r#"{"id":7,"price":-12.34,"taxes":{"a":0},"_id":9}"#;
+    assert_eq!(decode(&registry, payload).await.unwrap(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn protobuf_becomes_plain_json() {
+    let registry = with_protobuf(
+        r#"syntax = "proto2";
+        enum State { option allow_alias = true; NEW = 0; PAID = 1; SETTLED = 1; }
+        message Order {
+          optional bytes raw_id = 1 [json_name = "other"]; optional float rate = 2;
+          repeated State states = 3 [packed = true]; map<int32, bool> flags = 4;
+          optional string unset = 5; extensions 9;
+        }
+        extend Order { optional uint64 more = 9; }"#,
+    );
+    let payload = b"\0\x0a\x01\xff\x15\0\0\x80\xff\x1a\x02\0\x07\x22\x04\x08\x03\x10\x01\x48\x02";
+    let expected =
+        r#"{"raw_id":"/w==","rate":"-Infinity","states":["NEW",7],"flags":{"3":true},"[more]":2}"#;
+    assert_eq!(decode(&registry, payload).await.unwrap(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn avro_is_read_whatever_its_defaults_and_names_are() {
+    let state = json!({ "type": "enum", "name": "Größe", "symbols": ["groß"], "default": 1 });
+    let (_, registry) = with_avro(&json!({
+        "type": "error", "name": "Value", "namespace": "db-1.shop", "doc": 1,
+        "fields": [
+            { "name": "default", "type": "string", "default": null },
+            { "name": "b", "type": ["null", "int"], "default": "null" },
+            { "name": "größe", "type": state },
+            { "name": "d", "type": "db-1.shop.Größe" },
+            { "name": "e", "type": { "type": "int", "logicalType": null } },
+        ],
+    }));
+    let expected = r#"{"default":"a","b":null,"größe":"groß","d":"groß","e":1}"#;
+    assert_eq!(decode(&registry, b"\x02a\0\0\0\x02").await.unwrap(), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_avro_reference_that_is_no_named_type_is_refused() {
+    let (fake, registry) = start(RegistryAccess::default());
+    let root = json!({ "schema": "\"int\"", "references": reference("A", "a") });
+    fake.answer("/schemas/ids/1", 200, root);
+    let wrapped = json!({ "name": "A", "type": record("B", &json!({})) }).to_string();
+    fake.answer("/subjects/a/versions/2?deleted=true", 200, json!({ "schema": wrapped }));
+    assert!(decode(&registry, b"\0").await.unwrap_err().ends_with("A is no named type"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_id_that_a_registry_cannot_have_or_refuses_is_no_outage() {
+    let (fake, registry) = start(RegistryAccess::default());
+    fake.answer("/schemas/ids/1", 422, json!({ "error_code": 42201 }));
+    for schema_id in [1, (1 << 31) - 1, 1 << 31, u32::MAX] {
+        registry.load(schema_id).await.unwrap();
+        let decoded = registry.decode(Encoded { schema_id, payload: b"" });
+        assert!(matches!(decoded, Err(EventError::Undecodable(_))), "{decoded:?}");
+    }
+    assert_eq!(fake.requests.lock().len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
