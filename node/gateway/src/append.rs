@@ -61,6 +61,7 @@ impl Session {
     pub fn append(&self, topic: Topic, append: Append) -> BoxFuture<'_, ApiResult<Appended>> {
         Box::pin(async move {
             let Append { mut records, expected, idempotency } = append;
+            check_sizes(&topic, &records)?;
             // The leader charges the bytes, but its refusal would be retried until the deadline.
             self.ctx.throttle(Meter::BytesIn, 0).await?;
             let user = self.ctx.user().unwrap_or_default();
@@ -179,6 +180,18 @@ impl IdempotencyKey {
             sequence_first: 0,
         }
     }
+}
+
+/// Refuses a value that no batch can hold BEFORE [`place`] parses it.
+pub(crate) fn check_sizes(topic: &Topic, records: &[AppendRecord]) -> ApiResult<()> {
+    let most = usize::try_from(topic.record().config.max_batch_bytes).unwrap_or(usize::MAX);
+    let mut sizes = records.iter().filter_map(|record| Some(record.value.as_ref()?.len()));
+    sizes.find(|bytes| *bytes > most).map_or(Ok(()), |bytes| {
+        let name = topic.name();
+        let message =
+            format!("an event has {bytes} bytes; topic {name} has max.batch.bytes={most}");
+        Err(ApiError::new(ErrorCode::BatchTooLarge, message))
+    })
 }
 
 /// Chooses each record's partition, and gives an id to those that need one. Both depend only on the

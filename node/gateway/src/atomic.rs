@@ -3,7 +3,7 @@
 use futures::future::BoxFuture;
 use quipu_client::{AppendRecord, AtomicAppend, KeyVersion, ProduceRecord};
 
-use crate::append::{Appended, IdempotencyKey, hash, place};
+use crate::append::{Appended, IdempotencyKey, check_sizes, hash, place};
 use crate::error::Converted as _;
 use crate::session::{Session, Topic};
 use node_runtime::env::random_uuid;
@@ -38,6 +38,7 @@ impl Session {
             }
             let mut placed = Vec::new();
             for (index, AtomicPart { topic, mut records, expected }) in (0..).zip(parts) {
+                check_sizes(&topic, &records)?;
                 let events = place(&topic, &mut records, fingerprint.wrapping_add(index));
                 for (AppendRecord { key, value, headers, timestamp_ms }, event) in
                     records.into_iter().zip(&events)

@@ -3,7 +3,7 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use quipu_client::ConsumedRecord;
-use quipu_event::EventError;
+use quipu_event::{Encoded, EventError};
 
 use crate::error::Converted as _;
 use crate::session::Session;
@@ -15,6 +15,8 @@ pub struct Event {
     pub record: ConsumedRecord,
     /// Why its data is not decoded, or its time is that of the record.
     pub error: Option<EventError>,
+    /// Its value is JSON that a schema has made, so its content type is that of other bytes.
+    pub is_decoded: bool,
     /// In a trace, the index of its cause.
     pub cause: Option<usize>,
 }
@@ -29,8 +31,11 @@ impl Session {
                     self.client.event_reader(&run[0].topic, run).boxed().await.converted()?;
                 events.extend(run.iter().map(|record| {
                     let event = reader.event(record);
+                    let encoded = record.value.as_deref().and_then(Encoded::of);
+                    let is_decoded =
+                        encoded.is_some_and(|value| !value.is_json()) && event.data().is_some();
                     let record = record.in_binary_mode(&event);
-                    Event { record, error: event.error().cloned(), cause: None }
+                    Event { record, error: event.error().cloned(), is_decoded, cause: None }
                 }));
             }
             Ok(events)

@@ -5,21 +5,23 @@
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::{Body, HttpBody as _, to_bytes};
+use axum::body::{Body, BodyDataStream, HttpBody as _, to_bytes};
 use axum::extract::Request;
+use axum::http::request::Parts;
 use axum::http::{Method, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
-use quipu_client::ErrorCode;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tower::ServiceExt as _;
 
+use crate::append_size::{AppendSize, RECORDS_MEMORY_BYTES};
+use crate::head::CallKind;
 use crate::problem::{Problem, Reply};
-use node_gateway::Gateway;
+use node_gateway::{Gateway, Session};
 use node_runtime::limits;
-use node_service::access::{HeaderLogin, Meter};
+use node_service::access::{HeaderLogin, Meter, Operation};
 use node_service::error::{ApiError, Outcome};
 use node_service::large::off_runtime;
 use node_service::{ApiResult, RequestContext};
@@ -29,11 +31,19 @@ pub(crate) struct Admission {
     routes: Router,
     requests: Memory,
     responses: Memory,
+    records: RecordMemory,
 }
 
 /// A budget of bytes. A route that streams gets that of the responses as an extension.
 #[derive(Clone)]
-pub(crate) struct Memory(Arc<Semaphore>);
+pub(crate) struct Memory {
+    free: Arc<Semaphore>,
+    total_bytes: usize,
+}
+
+/// The budget for the records that appends make of their bodies. Routes get it as an extension.
+#[derive(Clone)]
+pub(crate) struct RecordMemory(Memory);
 
 /// Bytes that count against a [`Memory`] until they are dropped.
 struct Counted {
@@ -43,13 +53,13 @@ struct Counted {
 
 impl Admission {
     pub(crate) fn new(gateway: Arc<Gateway>, routes: Router) -> Admission {
-        let memory = || Memory(Arc::new(Semaphore::new(limits::API_MEMORY_BYTES)));
         // `with_state` builds each route once, instead of for each request.
         Admission {
             gateway,
             routes: routes.with_state(()),
-            requests: memory(),
-            responses: memory(),
+            requests: Memory::new(limits::API_MEMORY_BYTES),
+            responses: Memory::new(limits::API_MEMORY_BYTES),
+            records: RecordMemory(Memory::new(RECORDS_MEMORY_BYTES)),
         }
     }
 
@@ -68,16 +78,14 @@ impl Admission {
         let late = |_| {
             Problem::invalid("the body came too slowly").with_status(StatusCode::REQUEST_TIMEOUT)
         };
-        let (body, _memory) =
-            timeout(limits::API_TRANSFER_WITHIN, self.receive(body)).await.map_err(late)??;
-        if head.headers.get(header::CONTENT_ENCODING).is_some_and(|coding| coding != "identity") {
-            return Err(Problem::unsupported_media("a compressed body is not supported"));
-        }
+        let received = timeout(limits::API_TRANSFER_WITHIN, self.receive(&session, &head, body));
+        let (body, _memory) = received.await.map_err(late)??;
         let is_large = body.len() > limits::LARGE_REQUEST_BYTES;
         let outcome = if head.method == Method::GET { Outcome::Definite } else { Outcome::Unknown };
         head.extensions.insert(session);
         head.extensions.insert(body);
         head.extensions.insert(self.responses.clone());
+        head.extensions.insert(self.records.clone());
         let call = self.routes.clone().oneshot(Request::from_parts(head, Body::empty()));
         let Ok(response) = off_runtime(call.boxed(), || is_large).await;
         if response.size_hint().lower() <= limits::API_SMALL_BODY_BYTES as u64 {
@@ -89,35 +97,66 @@ impl Admission {
         Ok(Response::from_parts(head, body.into()))
     }
 
-    /// Takes memory as the bytes arrive, so that a `Content-Length` alone reserves nothing.
-    async fn receive(&self, body: Body) -> Reply<(Bytes, OwnedSemaphorePermit)> {
-        let most = limits::API_BODY_BYTES_MAX;
-        let (mut bytes, mut permit) = (Vec::new(), self.requests.take(0)?);
-        let mut chunks = body.into_data_stream();
-        let error = loop {
-            let Some(chunk) = chunks.next().await else { return Ok((bytes.into(), permit)) };
-            bytes.extend_from_slice(
-                &chunk.map_err(|error| Problem::invalid(format!("body: {error}")))?,
-            );
-            if bytes.len() > most {
-                let message = format!("a body has at most {} MiB; send fewer events", most >> 20);
-                break ApiError::new(ErrorCode::BatchTooLarge, message);
+    /// Reads the body, unless the head is enough to refuse the call.
+    async fn receive(
+        &self,
+        session: &Session,
+        head: &Parts,
+        body: Body,
+    ) -> Reply<(Bytes, OwnedSemaphorePermit)> {
+        let kind = CallKind::of(&head.method, head.uri.path());
+        let length = body.size_hint().exact().map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+        let checked = async {
+            kind.check_headers(head)?;
+            kind.check_body_bytes(length.unwrap_or(0))?;
+            // A small body takes none of the budget, so the route's own check is early enough.
+            if let CallKind::Append(topic) = &kind
+                && length.is_none_or(|bytes| bytes > limits::API_SMALL_BODY_BYTES)
+            {
+                session.topic(Operation::Write, topic).boxed().await?;
             }
-            let counted = permit.num_permits() + limits::API_SMALL_BODY_BYTES;
-            match self.requests.take(bytes.len().saturating_sub(counted)) {
-                Ok(more) => permit.merge(more),
-                Err(error) => break error,
-            }
+            Reply::Ok(())
         };
-        drop((bytes, permit));
+        let mut chunks = body.into_data_stream();
+        let problem = match checked.await {
+            // This client sends its body only once the node begins to read it.
+            Err(problem) if head.headers.contains_key(header::EXPECT) => return Err(problem),
+            Err(problem) => problem,
+            Ok(()) => match self.collect(&kind, &mut chunks).await {
+                Ok(received) => return Ok(received),
+                Err(problem) => problem,
+            },
+        };
         // Most clients read no response before they have sent all, and would see only a reset.
         let discard = async { while let Some(Ok(_)) = chunks.next().await {} };
         timeout(limits::CALL_WITHIN, discard).await.unwrap_or_default();
-        Err(error.into())
+        Err(problem)
+    }
+
+    /// Takes memory as the bytes arrive, so that a `Content-Length` alone reserves nothing.
+    async fn collect(
+        &self,
+        kind: &CallKind<'_>,
+        chunks: &mut BodyDataStream,
+    ) -> Reply<(Bytes, OwnedSemaphorePermit)> {
+        let (mut bytes, mut permit) = (Vec::new(), self.requests.take(0)?);
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(|error| Problem::invalid(format!("body: {error}")))?;
+            let length = bytes.len() + chunk.len();
+            kind.check_body_bytes(length)?;
+            let counted = permit.num_permits() + limits::API_SMALL_BODY_BYTES;
+            permit.merge(self.requests.take(length.saturating_sub(counted))?);
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok((bytes.into(), permit))
     }
 }
 
 impl Memory {
+    fn new(total_bytes: usize) -> Memory {
+        Memory { free: Arc::new(Semaphore::new(total_bytes)), total_bytes }
+    }
+
     /// Counts `bytes` until they are dropped, which hyper does once it has written them.
     pub(crate) fn count(&self, bytes: Bytes) -> ApiResult<Bytes> {
         let counted = bytes.len().saturating_sub(limits::API_SMALL_BODY_BYTES);
@@ -125,9 +164,15 @@ impl Memory {
     }
 
     fn take(&self, bytes: usize) -> ApiResult<OwnedSemaphorePermit> {
-        let bytes = bytes.min(limits::API_MEMORY_BYTES).try_into().expect("the limit fits");
+        let bytes = bytes.min(self.total_bytes).try_into().expect("the limit fits");
         let full = |_| ApiError::overloaded("too many large bodies are in transit on this node");
-        self.0.clone().try_acquire_many_owned(bytes).map_err(full)
+        self.free.clone().try_acquire_many_owned(bytes).map_err(full)
+    }
+}
+
+impl RecordMemory {
+    pub(crate) fn reserve(&self, size: &AppendSize) -> ApiResult<OwnedSemaphorePermit> {
+        self.0.take(size.memory_bytes().saturating_sub(limits::API_SMALL_BODY_BYTES))
     }
 }
 

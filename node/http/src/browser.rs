@@ -57,6 +57,8 @@ impl SitePolicy {
         }
         let is_own = match (text("sec-fetch-site"), origin) {
             (Some(site), _) => matches!(site, "same-origin" | "none"),
+            // A webhook's sender gives its DNS name. A browser's origin has a scheme, or is `null`.
+            (None, Some(origin)) if origin.contains('.') && !origin.contains(':') => true,
             (None, Some(origin)) => origin.split_once("://").is_some_and(|it| Some(it.1) == host),
             (None, None) => true,
         };
@@ -136,6 +138,8 @@ mod tests {
             ("host=quipu.default.svc.cluster.local", true),
             ("host=App.Example", true),
             ("host=localhost origin=https://app.example sec-fetch-site=cross-site", true),
+            ("host=localhost origin=eventgrid.azure.net", true),
+            ("host=rebound.example origin=eventgrid.azure.net", false),
             ("host=rebound.example:9600", false),
             ("host=127.0.0.1.example origin=http://127.0.0.1.example", false),
             ("host=localhost:9600 origin=http://localhost:8080", false),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
-use axum::http::{HeaderName, header};
+use axum::http::{HeaderName, Uri, header};
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -25,6 +25,8 @@ use node_runtime::limits;
 pub(crate) struct Path<T>(pub(crate) T);
 pub(crate) struct Query<T>(pub(crate) T);
 pub(crate) struct Json<T>(pub(crate) T);
+/// Refuses a query and a body, for a call that changes something and has only a path.
+pub(crate) struct NoParameters;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Path)]
@@ -90,22 +92,23 @@ impl<T: DeserializeOwned> FromRequestParts<()> for Json<T> {
 
     async fn from_request_parts(head: &mut Parts, (): &()) -> Reply<Self> {
         let body: &Bytes = head.extensions.get().expect("admission has read it");
-        let most = limits::API_JSON_BYTES_MAX;
-        if body.len() > most {
-            return Err(Problem::invalid(format!("body: has more than {most} bytes")));
-        }
-        // An ignored `?dry_run=true` would do harm.
-        if head.uri.query().is_some_and(|query| !query.is_empty()) {
-            return Err(Problem::invalid("this call takes its parameters in the body"));
-        }
-        let text = json_text(body)?;
-        if !text.trim_start().starts_with('{') {
-            return Err(Problem::invalid("body: is not a JSON object"));
-        }
+        let text = json_object(&head.uri, body)?;
         let invalid = |error: &dyn Display| Problem::invalid(format!("body: {error}"));
         let mut json = serde_json::Deserializer::from_str(text);
         let parsed = serde_path_to_error::deserialize(&mut json).map_err(|it| invalid(&it))?;
         json.end().map(|()| Json(parsed)).map_err(|it| invalid(&it))
+    }
+}
+
+impl FromRequestParts<()> for NoParameters {
+    type Rejection = Problem;
+
+    async fn from_request_parts(head: &mut Parts, (): &()) -> Reply<Self> {
+        let body: &Bytes = head.extensions.get().expect("admission has read it");
+        if has_query(&head.uri) || !matches!(body.trim_ascii(), b"" | b"{}" | b"null") {
+            return Err(Problem::invalid("this call takes no query and no body"));
+        }
+        Ok(NoParameters)
     }
 }
 
@@ -121,6 +124,19 @@ pub(crate) type ETag = [(HeaderName, String); 1];
 
 pub(crate) fn etag(version: u64) -> ETag {
     [(header::ETAG, format!("\"{version}\""))]
+}
+
+/// Returns the body of a call that has all its parameters in one object.
+pub(crate) fn json_object<'a>(uri: &Uri, body: &'a [u8]) -> Reply<&'a str> {
+    // An ignored `?dry_run=true` would do harm.
+    if has_query(uri) {
+        return Err(Problem::invalid("this call takes its parameters in the body"));
+    }
+    let text = json_text(body)?;
+    if !text.trim_start().starts_with('{') {
+        return Err(Problem::invalid("body: is not a JSON object"));
+    }
+    Ok(text)
 }
 
 /// Returns a body of JSON without its byte order mark.
@@ -162,4 +178,8 @@ pub(crate) fn partitions(text: &str, count: u32) -> Reply<BTreeSet<u32>> {
         partitions.extend(partitions.last().map_or(first, |known| first.max(*known))..=last);
     }
     Ok(partitions)
+}
+
+fn has_query(uri: &Uri) -> bool {
+    uri.query().is_some_and(|query| !query.is_empty())
 }

@@ -8,17 +8,15 @@ use axum::http::{HeaderMap, header};
 use bytes::Bytes;
 use percent_encoding::percent_decode;
 use quipu_batch::{Header, names};
-use quipu_client::{AppendRecord, ErrorCode};
+use quipu_client::AppendRecord;
 use quipu_event::{event_format, is_json_type};
 use quipu_query::cloudevents::{EventRecord, record_of_line};
 use quipu_query::json::JsonFields;
-use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
+use crate::append_size::{AppendSize, for_each_member};
 use crate::extract::json_text;
 use crate::problem::{Problem, Reply};
-use node_runtime::limits;
-use node_service::error::ApiError;
 
 const JSON_LINES: [&str; 5] = [
     "application/jsonlines",
@@ -31,67 +29,95 @@ const JSON_LINES: [&str; 5] = [
 /// What curl sends unless it is told a type.
 const FORM: &str = "application/x-www-form-urlencoded";
 
-/// A CloudEvent's key is its `partitionkey`, or else its `subject`. Other records have none.
-pub(crate) fn records(headers: &HeaderMap, body: &Bytes) -> Reply<Vec<AppendRecord>> {
-    let content_type = headers.get(header::CONTENT_TYPE).map(|value| value.to_str()).transpose();
-    let content_type = content_type.map_err(|_| Problem::invalid("Content-Type: is not ASCII"))?;
-    let media_type =
-        content_type.unwrap_or("").split(';').next().unwrap_or("").trim().to_ascii_lowercase();
-    let is_binary = headers.keys().any(|name| name.as_str().starts_with("ce-"));
-    let is_lines = JSON_LINES.contains(&media_type.as_str());
-    match event_format(&media_type) {
-        Some("+json" | "-batch+json") => each_value(body, true, cloud_event),
-        Some(_) => Err(Problem::unsupported_media("CloudEvents are supported only as JSON")),
-        None if is_binary => Ok(vec![binary_event(headers, content_type, body)?]),
-        None if is_lines || is_json_type(&media_type) => each_value(body, !is_lines, plain_json),
-        None if ["", FORM].contains(&media_type.as_str())
-            || media_type.starts_with("multipart/") =>
-        {
-            Err(Problem::unsupported_media(
-                "send the events with a Content-Type, such as application/json",
-            ))
-        }
-        None => Ok(vec![plain(content_type.unwrap_or(""), body.clone())]),
-    }
+/// The events of an append. Count them BEFORE they are converted.
+pub(crate) enum Events<'a> {
+    /// CloudEvents, as JSON values or arrays of them.
+    Structured(&'a str),
+    /// CloudEvents or plain data, as JSON values or arrays of them.
+    Json(&'a str),
+    /// The same, but an array is the data of one event.
+    JsonLines(&'a str),
+    One(AppendRecord),
 }
 
-/// Converts each JSON value of the body, or each element if it is an array and `splits_arrays`.
-fn each_value(
-    body: &[u8],
-    splits_arrays: bool,
-    convert: fn(&str) -> Result<AppendRecord, String>,
-) -> Reply<Vec<AppendRecord>> {
-    let not_json = |error| Problem::invalid(format!("body: {error}"));
-    let mut values: Vec<&RawValue> = Vec::new();
-    let text = json_text(body)?;
-    if text.trim().is_empty() {
-        return Err(Problem::invalid("body: is empty"));
-    }
-    for value in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
-        let value = value.map_err(not_json)?;
-        if splits_arrays && value.get().starts_with('[') {
-            // Counting takes no memory, which a list of millions of numbers would.
-            let elements: Vec<IgnoredAny> = serde_json::from_str(value.get()).map_err(not_json)?;
-            check_count(values.len() + elements.len())?;
-            values.append(&mut serde_json::from_str(value.get()).map_err(not_json)?);
-        } else {
-            values.push(value);
-            check_count(values.len())?;
+impl<'a> Events<'a> {
+    pub(crate) fn of(headers: &HeaderMap, body: &'a Bytes) -> Reply<Events<'a>> {
+        let content_type = headers.get(header::CONTENT_TYPE).map(|it| it.to_str()).transpose();
+        let content_type =
+            content_type.map_err(|_| Problem::invalid("Content-Type: is not ASCII"))?;
+        let media_type =
+            content_type.unwrap_or("").split(';').next().unwrap_or("").trim().to_ascii_lowercase();
+        let is_binary = headers.keys().any(|name| name.as_str().starts_with("ce-"));
+        let text = || match json_text(body)? {
+            text if text.trim().is_empty() => Err(Problem::invalid("body: is empty")),
+            text => Ok(text),
+        };
+        match event_format(&media_type) {
+            Some("+json" | "-batch+json") => text().map(Events::Structured),
+            Some(_) => Err(Problem::unsupported_media("CloudEvents are supported only as JSON")),
+            None if is_binary => binary_event(headers, content_type, body).map(Events::One),
+            None if JSON_LINES.contains(&media_type.as_str()) => text().map(Events::JsonLines),
+            None if is_json_type(&media_type) => text().map(Events::Json),
+            None if ["", FORM].contains(&media_type.as_str())
+                || media_type.starts_with("multipart/") =>
+            {
+                Err(Problem::unsupported_media(
+                    "send the events with a Content-Type, such as application/json",
+                ))
+            }
+            None => Ok(Events::One(plain(content_type.unwrap_or(""), body.clone()))),
         }
     }
-    let records = (1..).zip(values).map(|(number, value)| {
-        convert(value.get()).map_err(|error| Problem::invalid(format!("event {number}: {error}")))
-    });
-    records.collect()
-}
 
-pub(crate) fn check_count(count: usize) -> Reply<()> {
-    let most = limits::API_EVENTS_MAX;
-    if count > most {
-        let message = format!("an append has at most {most} events");
-        return Err(ApiError::new(ErrorCode::BatchTooLarge, message).into());
+    /// Adds the events to `size`, each with a copy of parameters that have `copied_bytes`.
+    pub(crate) fn count(&self, size: &mut AppendSize, copied_bytes: usize) -> Reply<()> {
+        let before = size.event_count;
+        if matches!(self, Events::One(_)) {
+            size.add_event()?;
+        }
+        self.for_each_value(|json| {
+            size.add_event()?;
+            if matches!(self, Events::Structured(_)) || has_spec_version(json) {
+                size.add_attributes(json)?;
+            }
+            Ok(())
+        })?;
+        size.add_copies(copied_bytes, size.event_count - before)
     }
-    Ok(())
+
+    /// A CloudEvent's key is its `partitionkey`, or else its `subject`. Other records have none.
+    pub(crate) fn into_records(self) -> Reply<Vec<AppendRecord>> {
+        let convert = match self {
+            Events::One(record) => return Ok(vec![record]),
+            Events::Structured(_) => cloud_event,
+            Events::Json(_) | Events::JsonLines(_) => plain_json,
+        };
+        let mut records = Vec::new();
+        self.for_each_value(|json| {
+            let number = records.len() + 1;
+            let invalid = |error| Problem::invalid(format!("event {number}: {error}"));
+            records.push(convert(json).map_err(invalid)?);
+            Ok(())
+        })?;
+        Ok(records)
+    }
+
+    fn for_each_value(&self, mut visit: impl FnMut(&'a str) -> Reply<()>) -> Reply<()> {
+        let (text, splits_arrays) = match *self {
+            Events::Structured(text) | Events::Json(text) => (text, true),
+            Events::JsonLines(text) => (text, false),
+            Events::One(_) => return Ok(()),
+        };
+        for value in serde_json::Deserializer::from_str(text).into_iter::<&RawValue>() {
+            let json = value.map_err(|error| Problem::invalid(format!("body: {error}")))?.get();
+            if splits_arrays && json.starts_with('[') {
+                for_each_member(json, |_, element| visit(element))?;
+            } else {
+                visit(json)?;
+            }
+        }
+        Ok(())
+    }
 }
 
 fn cloud_event(json: &str) -> Result<AppendRecord, String> {
@@ -104,12 +130,22 @@ fn cloud_event(json: &str) -> Result<AppendRecord, String> {
 
 /// Readers take an object with a `specversion` for a CloudEvent, so it is checked and keyed as one.
 fn plain_json(json: &str) -> Result<AppendRecord, String> {
-    let has_version = |fields: JsonFields<'_>| fields.get("specversion").is_some();
-    if json.contains("\"specversion\"") && JsonFields::read(json.as_bytes()).is_ok_and(has_version)
-    {
+    if has_spec_version(json) && JsonFields::read(json.as_bytes()).is_ok() {
         return cloud_event(json);
     }
     Ok(plain("application/json", json.to_owned().into()))
+}
+
+fn has_spec_version(json: &str) -> bool {
+    let mut is_found = false;
+    let search = |name: &str, _| {
+        is_found = name == "specversion";
+        if is_found { Err(Problem::invalid("this only ends the search")) } else { Ok(()) }
+    };
+    if json.contains("\"specversion\"") {
+        drop(for_each_member(json, search));
+    }
+    is_found
 }
 
 fn plain(content_type: &str, value: Bytes) -> AppendRecord {
@@ -157,7 +193,28 @@ fn unquoted(value: &[u8]) -> Vec<u8> {
     quoted.iter().copied().filter(is_kept).collect()
 }
 
-/// The records of a JSON array of CloudEvents or plain data.
-pub(crate) fn json_records(events: &RawValue) -> Reply<Vec<AppendRecord>> {
-    each_value(events.get().as_bytes(), true, plain_json)
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_members_of_a_cloud_event_count_as_attributes() {
+        let members = String::from_iter((0..10_001).map(|number| format!(r#""a{number}":1,"#)));
+        let count = |json: &str| Events::Json(json).count(&mut AppendSize::default(), 0);
+        count(&format!(r#"[{{{members}"specversion":"1.0"}}]"#)).unwrap_err();
+        let plain = format!(r#"[{{{members}"inner":{{"specversion":"1.0"}}}}]"#);
+        count(&plain).unwrap();
+        assert_eq!(Events::Json(&plain).into_records().unwrap()[0].headers.len(), 1);
+    }
+
+    #[test]
+    fn a_parameter_counts_once_for_each_event() {
+        let bytes = |events: Events<'_>, copied_bytes| {
+            let mut size = AppendSize::default();
+            events.count(&mut size, copied_bytes).map(|()| size.memory_bytes()).ok()
+        };
+        let one = bytes(Events::JsonLines("[1,2,3]"), 0).unwrap();
+        assert_eq!(bytes(Events::Json("[1,2] 3"), 100), Some(3 * (one + 100)));
+        assert_eq!(bytes(Events::Json("[1,2] 3"), 11 << 20), None);
+    }
 }

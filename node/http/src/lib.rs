@@ -4,20 +4,24 @@
 //! A request passes through these modules in order:
 //!
 //! - `server`: connections. `browser` refuses the requests of other sites.
-//! - `console` and `openapi` answer without a login; they have no data of the cluster.
-//! - `admission`: the login, the limit on concurrent calls, and the memory of bodies.
+//! - `console`, `openapi` and `webhook` answer without a login; they have no data of the cluster.
+//! - `admission`: the login, the limit on concurrent calls, and the memory of bodies. `head` has
+//!   what is refused before the body is read.
 //! - `routes`: the calls. They use `extract` for parameters, `incoming` and `outgoing` for events,
-//!   and `problem` for errors.
+//!   `append_size` for the limits of an append, and `problem` for errors.
 
 mod admission;
+mod append_size;
 mod browser;
 mod console;
 mod extract;
+mod head;
 mod incoming;
 mod openapi;
 mod outgoing;
 mod problem;
 mod routes;
 mod server;
+mod webhook;
 
 pub use server::serve;

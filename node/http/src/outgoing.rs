@@ -83,7 +83,7 @@ pub(crate) fn events(events: &[node_gateway::Event]) -> Vec<Event> {
 }
 
 impl Event {
-    fn of(node_gateway::Event { record, error, cause }: &node_gateway::Event) -> Event {
+    fn of(node_gateway::Event { record, error, is_decoded, cause }: &node_gateway::Event) -> Event {
         let (mut headers, mut headers_base64) = (BTreeMap::new(), BTreeMap::new());
         let mut headers_repeated: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for header in &record.headers {
@@ -105,8 +105,8 @@ impl Event {
         let timestamp = || Some(Timestamp::from_millisecond(record.timestamp_ms).ok()?.to_string());
         let form = take("quipu_ce_data");
         let value = record.value.as_deref();
-        let mut data =
-            value.and_then(|value| json_of(value, form.as_deref(), record.header("content-type")));
+        let content_type = record.header("content-type").filter(|_| !is_decoded);
+        let mut data = value.and_then(|value| json_of(value, form.as_deref(), content_type));
         let mut error = error.as_ref().map(ToString::to_string);
         if let Some(deep) = data.take_if(|json| depth(json.get().as_bytes()) > DATA_DEPTH_MAX) {
             data = serde_json::value::to_raw_value(deep.get()).ok();

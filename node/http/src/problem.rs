@@ -47,6 +47,10 @@ impl Problem {
         Problem { code: "NOT_FOUND", ..Problem::invalid(detail) }.with_status(StatusCode::NOT_FOUND)
     }
 
+    pub(crate) fn too_large(detail: String) -> Problem {
+        ApiError::new(ErrorCode::BatchTooLarge, detail).into()
+    }
+
     pub(crate) fn unsupported_media(detail: impl Into<String>) -> Problem {
         Problem::invalid(detail).with_status(StatusCode::UNSUPPORTED_MEDIA_TYPE)
     }

@@ -21,7 +21,7 @@ use tower::ServiceExt as _;
 use crate::admission::Admission;
 use crate::browser::{self, SitePolicy};
 use crate::problem::{self, Problem};
-use crate::{console, openapi, routes};
+use crate::{console, openapi, routes, webhook};
 use node_gateway::Gateway;
 use node_runtime::env::{self, Listener, Socket};
 use node_runtime::limits;
@@ -101,9 +101,10 @@ impl Server {
             Ok(Some(_)) if request.method() == Method::OPTIONS => {
                 browser::preflight(request.headers())
             }
-            Ok(_) if is_call => {
-                self.admission.call(&self.ctx, login, request).await.into_response()
-            }
+            Ok(_) if is_call => match webhook::handshake(&request) {
+                Some(response) => response,
+                None => self.admission.call(&self.ctx, login, request).await.into_response(),
+            },
             Ok(_) => self.public.clone().oneshot(request).await.into_response(),
         };
         if is_event_source {

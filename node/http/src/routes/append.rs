@@ -1,7 +1,8 @@
 //! Appends, with their conditions and idempotency keys. `crate::incoming` reads the body.
 
 use axum::Extension;
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use quipu_batch::{Header, names};
 use quipu_client::{AppendRecord, KeyVersion};
@@ -9,11 +10,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Caller;
-use crate::extract::{ETag, Json, KeyPath, Path, Query, TopicPath, etag};
-use crate::incoming;
+use crate::admission::RecordMemory;
+use crate::append_size::AppendSize;
+use crate::extract::{Json, KeyPath, Path, Query, TopicPath, etag};
+use crate::incoming::Events;
 use crate::problem::{Problem, Reply};
-use node_gateway::{Append, IdempotencyKey, Session};
-use node_runtime::limits;
+use crate::webhook;
+use node_gateway::{Append, IdempotencyKey, Session, Topic};
 use node_service::access::Operation;
 
 #[derive(Deserialize, IntoParams)]
@@ -70,24 +73,28 @@ struct Placed {
     duplicate: bool,
 }
 
-type Acknowledgement = Reply<(Option<ETag>, Json<Appended>)>;
-
 /// Append events.
 ///
-/// The events of one partition are appended atomically.
+/// The events of one partition are appended atomically. With `Prefer: return=minimal` or
+/// `Prefer: reply`, the answer has no body.
 #[utoipa::path(post, path = "/v1/topics/{topic}/events", tag = "events",
     params(TopicPath, AppendQuery, Conditions<'_>),
     request_body(content((Value = "application/json"), (Object = "application/cloudevents+json"),
         (Vec<Object> = "application/cloudevents-batch+json"), (String = "text/plain"))),
-    responses((status = 200, body = Appended)))]
+    responses((status = 200, body = Appended), (status = 204)))]
 pub(super) async fn append(
     session: Caller,
+    memory: Extension<RecordMemory>,
     Path(path): Path<TopicPath>,
     Query(query): Query<AppendQuery>,
     headers: HeaderMap,
     body: Extension<Bytes>,
-) -> Acknowledgement {
-    let mut records = typed(incoming::records(&headers, &body)?, query.r#type)?;
+) -> Reply<Response> {
+    let topic = session.topic(Operation::Write, &path.topic).await?;
+    let (events, mut size) = (Events::of(&headers, &body)?, AppendSize::default());
+    events.count(&mut size, query.r#type.as_ref().map_or(0, String::len))?;
+    let _memory = memory.reserve(&size)?;
+    let mut records = typed(events.into_records()?, query.r#type)?;
     if let Some(path) = query.key_path {
         let path: quipu_event::Path =
             path.parse().map_err(|error| Problem::invalid(format!("key_path: {error}")))?;
@@ -98,7 +105,7 @@ pub(super) async fn append(
             record.key = Some(key.into_owned().into());
         }
     }
-    send(&session, &path.topic, &headers, records).await
+    send(&session, topic, &headers, records).await
 }
 
 /// Append events to a key, all or none.
@@ -106,32 +113,40 @@ pub(super) async fn append(
     params(KeyPath, KeyAppendQuery, Conditions<'_>),
     request_body(content((Value = "application/json"), (Object = "application/cloudevents+json"),
         (Vec<Object> = "application/cloudevents-batch+json"), (String = "text/plain"))),
-    responses((status = 200, body = Appended)))]
+    responses((status = 200, body = Appended), (status = 204)))]
 pub(super) async fn append_to_key(
     session: Caller,
+    memory: Extension<RecordMemory>,
     Path(path): Path<KeyPath>,
     Query(query): Query<KeyAppendQuery>,
     headers: HeaderMap,
     body: Extension<Bytes>,
-) -> Acknowledgement {
+) -> Reply<Response> {
+    let topic = session.topic(Operation::Write, &path.topic).await?;
     let key = path.key(query.key_base64.as_deref())?;
-    let mut records = typed(incoming::records(&headers, &body)?, query.r#type)?;
-    check_copies("key", key.len() * records.len())?;
+    let (events, mut size) = (Events::of(&headers, &body)?, AppendSize::default());
+    events.count(&mut size, key.len() + query.r#type.as_ref().map_or(0, String::len))?;
+    let _memory = memory.reserve(&size)?;
+    let mut records = typed(events.into_records()?, query.r#type)?;
     records.iter_mut().for_each(|record| record.key = Some(key.clone()));
-    send(&session, &path.topic, &headers, records).await
+    send(&session, topic, &headers, records).await
 }
 
 async fn send(
     session: &Session,
-    topic: &str,
+    topic: Topic,
     headers: &HeaderMap,
     records: Vec<AppendRecord>,
-) -> Acknowledgement {
-    let topic = session.topic(Operation::Write, topic).await?;
+) -> Reply<Response> {
     let conditions = Conditions::of(headers)?;
     let (expected, idempotency) = (conditions.expected(&records)?, conditions.idempotency()?);
     let appended = session.append(topic, Append { records, expected, idempotency }).await?;
-    Ok((appended.version.map(etag), Json(appended.into())))
+    let version = appended.version.map(etag);
+    Ok(if webhook::prefers_no_body(headers) {
+        (StatusCode::NO_CONTENT, version, ()).into_response()
+    } else {
+        (version, Json(Appended::from(appended))).into_response()
+    })
 }
 
 pub(super) fn typed(
@@ -139,7 +154,6 @@ pub(super) fn typed(
     event_type: Option<String>,
 ) -> Reply<Vec<AppendRecord>> {
     let Some(event_type) = event_type.map(Bytes::from) else { return Ok(records) };
-    check_copies("type", event_type.len() * records.len())?;
     for AppendRecord { headers, .. } in &mut records {
         if event_type.is_empty() || headers.iter().any(|header| header.name == names::TYPE) {
             return Err(Problem::invalid("type: is empty, or an event has a type of its own"));
@@ -151,21 +165,9 @@ pub(super) fn typed(
     Ok(records)
 }
 
-/// A parameter is copied into every record, which must not multiply a request's size.
-pub(super) fn check_copies(name: &str, copied_bytes: usize) -> Reply<()> {
-    if copied_bytes > limits::API_BODY_BYTES_MAX {
-        return Err(Problem::invalid(format!("{name}: is too long for so many events")));
-    }
-    Ok(())
-}
-
 /// The idempotency key of a call whose conditions are in its body.
 pub(super) fn idempotency_key(headers: &HeaderMap) -> Reply<Option<IdempotencyKey>> {
-    let conditions = Conditions::of(headers)?;
-    if conditions.if_match.or(conditions.if_none_match).is_some() {
-        return Err(Problem::invalid("If-Match: this call has `expected_version` instead"));
-    }
-    conditions.idempotency()
+    Conditions::of(headers)?.idempotency()
 }
 
 impl From<node_gateway::Appended> for Appended {

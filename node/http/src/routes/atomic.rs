@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use axum::Extension;
-use axum::http::HeaderMap;
+use axum::http::{HeaderMap, Uri};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
@@ -13,12 +13,14 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::Caller;
-use super::append::{Appended, check_copies, idempotency_key, typed};
+use super::append::{Appended, idempotency_key, typed};
 use super::consume::Commit;
-use crate::extract::{Json, json_text};
-use crate::incoming;
+use crate::admission::RecordMemory;
+use crate::append_size::{AppendSize, check_quotable, for_each_member};
+use crate::extract::{Json, json_object};
+use crate::incoming::Events;
 use crate::problem::{Problem, Reply};
-use node_gateway::{AtomicPart, Session};
+use node_gateway::{AtomicPart, Topic};
 use node_service::access::Operation;
 
 #[derive(Deserialize, ToSchema)]
@@ -61,37 +63,76 @@ pub(super) struct AtomicAppended {
     responses((status = 200, body = AtomicAppended)))]
 pub(super) async fn append_atomic(
     session: Caller,
+    memory: Extension<RecordMemory>,
+    uri: Uri,
     headers: HeaderMap,
     body: Extension<Bytes>,
 ) -> Reply<Json<AtomicAppended>> {
-    let request: AtomicAppend = serde_json::from_str(json_text(&body)?)
-        .map_err(|error| Problem::invalid(format!("body: {error}")))?;
+    let request = AtomicAppend::parse(json_object(&uri, &body)?)?;
+    let _memory = memory.reserve(&request.size()?)?;
+    let mut topics = Vec::new();
+    for part in &request.parts {
+        topics.push(session.topic(Operation::Write, &part.topic).await?);
+    }
     let append = quipu_client::AtomicAppend::new();
     let append = match (request.group, request.commit.map(Commit::into_parts)) {
         (None, None) => append,
         (Some(group), Some((member, offsets))) => append.commit(group, Some(member), offsets),
         _ => return Err(Problem::invalid("group and commit: one needs the other")),
     };
-    let (mut parts, mut keys, mut count, mut copied_bytes) = (Vec::new(), BTreeSet::new(), 0, 0);
-    for part in request.parts {
+    let (mut parts, mut keys) = (Vec::new(), BTreeSet::new());
+    for (part, topic) in request.parts.into_iter().zip(topics) {
         let key = part.key()?;
         if key.clone().is_some_and(|key| !keys.insert((part.topic.clone(), key))) {
             return Err(Problem::invalid("parts: two have the same topic and key"));
         }
-        let shared_bytes =
-            key.as_ref().map_or(0, Bytes::len) + part.r#type.as_ref().map_or(0, String::len);
-        let part = part.resolve(&session, key).await?;
-        count += part.records.len().max(1);
-        copied_bytes += shared_bytes * part.records.len();
-        incoming::check_count(count)?;
-        check_copies("key or type", copied_bytes)?;
-        parts.push(part);
+        parts.push(part.convert(topic, key)?);
     }
     let appended = session.append_atomic(append, parts, idempotency_key(&headers)?, &body).await?;
     Ok(Json(AtomicAppended { parts: appended.into_iter().map(Into::into).collect() }))
 }
 
+impl AtomicAppend {
+    /// Counts the parts BEFORE it builds them.
+    fn parse(json: &str) -> Reply<AtomicAppend> {
+        let mut parts = AppendSize::default();
+        for_each_member(json, |name, value| match name {
+            "parts" if value.starts_with('[') => for_each_member(value, |_, part| {
+                parts.add_event()?;
+                if !part.starts_with('{') {
+                    return Err(Problem::invalid("parts: each is a JSON object"));
+                }
+                for_each_member(part, |name, value| match name {
+                    "events" | "key" | "key_base64" => Ok(()),
+                    _ => check_quotable(name, value),
+                })
+            }),
+            _ => check_quotable(name, value),
+        })?;
+        serde_json::from_str(json).map_err(|error| Problem::invalid(format!("body: {error}")))
+    }
+
+    /// A part without events counts as one.
+    fn size(&self) -> Reply<AppendSize> {
+        let mut size = AppendSize::default();
+        for part in &self.parts {
+            let before = size.event_count;
+            let key_bytes = part.key()?.map_or(0, |key| key.len());
+            let type_bytes = part.r#type.as_ref().map_or(0, String::len);
+            part.events().count(&mut size, key_bytes + type_bytes)?;
+            if size.event_count == before {
+                size.add_event()?;
+            }
+        }
+        Ok(size)
+    }
+}
+
 impl Part {
+    fn events(&self) -> Events<'_> {
+        Events::Json(self.events.as_deref().map_or("[]", RawValue::get))
+    }
+
     fn key(&self) -> Reply<Option<Bytes>> {
         match (&self.key, self.key_base64.as_ref().map(|text| BASE64.decode(text))) {
             (key, None) => Ok(key.clone().map(Into::into)),
@@ -100,10 +141,9 @@ impl Part {
         }
     }
 
-    async fn resolve(self, session: &Session, key: Option<Bytes>) -> Reply<AtomicPart> {
-        let topic = session.topic(Operation::Write, &self.topic).await?;
-        let records = self.events.as_deref().map(incoming::json_records).transpose()?;
-        let mut records = typed(records.unwrap_or_default(), self.r#type)?;
+    fn convert(self, topic: Topic, key: Option<Bytes>) -> Reply<AtomicPart> {
+        let records = self.events().into_records()?;
+        let mut records = typed(records, self.r#type)?;
         if key.is_some() {
             records.iter_mut().for_each(|record| record.key.clone_from(&key));
         } else if self.expected_version.is_some() {
@@ -112,5 +152,36 @@ impl Part {
         let expected =
             key.zip(self.expected_version).map(|(key, version)| KeyVersion::new(key, version));
         Ok(AtomicPart { topic, records, expected })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use node_runtime::limits;
+
+    fn refusal(json: &str) -> String {
+        format!("{:?}", AtomicAppend::parse(json).and_then(|it| it.size()).unwrap_err())
+    }
+
+    #[test]
+    fn too_many_parts_are_refused_before_the_rest_is_read() {
+        let parts = r#"{"topic":"t"},"#.repeat(limits::API_EVENTS_MAX + 1);
+        let json = format!(r#"{{"parts":[{parts}{{"unknown":1}}]}}"#);
+        assert!(refusal(&json).contains("at most 100000 events"));
+    }
+
+    #[test]
+    fn the_events_of_all_parts_count_together() {
+        let events = "0,".repeat(limits::API_EVENTS_MAX - 1);
+        let json = format!(r#"{{"parts":[{{"topic":"t","events":[{events}0]}},{{"topic":"u"}}]}}"#);
+        assert!(refusal(&json).contains("at most 100000 events"));
+    }
+
+    #[test]
+    fn a_commit_has_the_limit_of_its_own_call() {
+        let offsets = r#"{"topic":"t","partition":0,"offset":0},"#.repeat(30_000);
+        let json = format!(r#"{{"parts":[],"commit":{{"offsets":[{offsets}{{}}]}}}}"#);
+        assert!(refusal(&json).contains("`commit` has more than"));
     }
 }

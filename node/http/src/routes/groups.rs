@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Caller;
-use crate::extract::{self, GroupPath, Json, Path, Query};
+use crate::extract::{self, GroupPath, Json, NoParameters, Path, Query};
 use crate::problem::Reply;
 use node_service::access::Operation;
 
@@ -134,6 +134,7 @@ pub(super) async fn describe_group(
 pub(super) async fn delete_group(
     session: Caller,
     Path(path): Path<GroupPath>,
+    _: NoParameters,
 ) -> Reply<StatusCode> {
     session.client.groups().delete(&path.group).boxed().await?;
     Ok(StatusCode::NO_CONTENT)

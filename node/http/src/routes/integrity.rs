@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
 use super::Caller;
-use crate::extract::{Json, Path, Query, TopicPath};
+use crate::extract::{Json, NoParameters, Path, Query, TopicPath};
 use crate::problem::{Problem, Reply};
 use node_service::access::Operation;
 use node_service::error::ApiError;
@@ -63,6 +63,7 @@ pub(super) async fn erase(
 pub(super) async fn verify(
     session: Caller,
     Path(path): Path<TopicPath>,
+    _: NoParameters,
 ) -> Reply<Json<v1::DescribeIntegrityResponse>> {
     Ok(Json(session.client.admin().verify(&path.topic).boxed().await?))
 }

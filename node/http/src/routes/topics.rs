@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Caller;
-use crate::extract::{self, Json, Path, Query, TopicPath};
+use crate::extract::{self, Json, NoParameters, Path, Query, TopicPath};
 use crate::problem::Reply;
 use node_gateway::{Session, concurrently};
 use node_runtime::limits;
@@ -158,6 +158,7 @@ pub(super) async fn alter_topic(
 pub(super) async fn delete_topic(
     session: Caller,
     Path(path): Path<TopicPath>,
+    _: NoParameters,
 ) -> Reply<(StatusCode, Option<[(&'static str, String); 1]>, ())> {
     let warning = session.client.admin().delete_topic_with_warning(&path.topic).boxed().await?;
     Ok((StatusCode::NO_CONTENT, warning.map(|warning| [("quipu-warning", warning)]), ()))
