@@ -3,6 +3,7 @@
 //!
 //! The events are the source of truth. A snapshot (`snapshot`) only saves reading the older ones.
 
+mod command;
 mod snapshot;
 
 use std::time::Duration;
@@ -11,7 +12,6 @@ use bytes::Bytes;
 use quipu_event::{Event, EventError};
 use tokio::time::{Instant, sleep};
 
-use crate::append::AppendOptions;
 use crate::client::Client;
 use crate::error::{AdminError, AppendError, ReadError};
 use crate::events::Parts;
@@ -132,6 +132,18 @@ pub enum RepositoryError<E> {
     /// The append failed. Its outcome shows whether the events may have been appended.
     #[error("{0}")]
     Append(#[from] AppendError),
+    /// In a topic with `ids=unique`, the command is no repeat, but some of its events have the id
+    /// of another event: of this command, of an earlier one, or of another key.
+    #[error(
+        "{appended_count} of the command's {event_count} events were appended: \
+         some have the id of another event"
+    )]
+    DuplicateIds {
+        /// How many of the command's events were appended all the same.
+        appended_count: usize,
+        /// How many events the command has.
+        event_count: usize,
+    },
 }
 
 type Done<T, A> = Result<T, RepositoryError<<A as Aggregate>::Error>>;
@@ -251,8 +263,8 @@ impl<A: Aggregate> Repository<A> {
     /// again with the new state, until the client's `retry_timeout` expires. Returns the version
     /// that `decide` saw.
     ///
-    /// With `ids=unique`, events whose ids are all known count as appended. So derive an id from
-    /// the command, never from the version.
+    /// With `ids=unique`, a command counts as appended if the key has all its ids. So derive each
+    /// event's id from the command and the event's place in it, never from the version.
     ///
     /// # Errors
     /// See [`RepositoryError`].
@@ -274,12 +286,11 @@ impl<A: Aggregate> Repository<A> {
             if records.is_empty() {
                 return Ok(loaded.version);
             }
-            let expect_versions = vec![KeyVersion::new(key.clone(), loaded.version)];
-            let options = AppendOptions { expect_versions, ..AppendOptions::default() };
-            match self.client.append(&self.topic, partition, records, options).await {
-                Ok(_) => return Ok(loaded.version),
-                Err(AppendError::VersionConflict { .. }) if Instant::now() < deadline => {}
-                Err(error) => return Err(error.into()),
+            let expected = KeyVersion::new(key.clone(), loaded.version);
+            match self.append_command(partition, records, expected).await {
+                Err(RepositoryError::Append(AppendError::VersionConflict { .. }))
+                    if Instant::now() < deadline => {}
+                appended => return appended.map(|()| loaded.version),
             }
             let pause = Duration::from_millis(self.client.shared.rng().u64(..pause_ms));
             sleep(pause).await;

@@ -15,7 +15,7 @@ use crate::one_node::OneNode;
 use event_sourced_aggregate::Stock;
 use quipu_client::{
     AppendOptions, AppendRecord, Client, ClientConfig, CommitMode, FetchOptions, GroupConfig,
-    Header, Moment, NewEvent, NewTopic, Repository, Snapshots,
+    Header, Moment, NewEvent, NewTopic, Repository, RepositoryError, Snapshots,
 };
 use tokio::time::{sleep, timeout};
 
@@ -50,6 +50,27 @@ async fn sixteen_writers_at_one_aggregate_lose_no_update() {
 async fn a_read_model_counts_each_event_once_through_a_restart_and_a_rebuild() {
     let node = OneNode::start().await;
     read_model::run(vec![node.address.clone()]).await.unwrap();
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_is_stored_whole_or_fails() {
+    let (node, client) = with_topics(&[]).await;
+    let configs = [("keys", "indexed"), ("ids", "unique")].map(|(a, b)| (a.into(), b.into()));
+    let topic = NewTopic { configs: configs.into(), ..NewTopic::new("stock", 1) };
+    client.admin().create_topic(topic).await.unwrap();
+    let stocks = Repository::new(&client, "stock", Stock::default());
+    let execute = async |key: &'static str, ids: &str| {
+        let event = |id: char| NewEvent::new("/", "apples").id(id.to_string()).json("1");
+        match stocks.execute(key, |_| Ok(Vec::from_iter(ids.chars().map(event)))).await {
+            Err(RepositoryError::DuplicateIds { appended_count, .. }) => Err(appended_count),
+            executed => Ok(executed.unwrap()),
+        }
+    };
+    assert_eq!([execute("a", "12").await, execute("a", "12").await], [Ok(0), Ok(2)]);
+    assert_eq!([execute("a", "33").await, execute("b", "1").await], [Err(0), Err(0)]);
+    assert_eq!(execute("a", "24").await, Err(1));
+    assert_eq!(stocks.load("a", Moment::Now).await.unwrap().version, 3);
     node.stop().await;
 }
 
