@@ -91,9 +91,9 @@ impl GroupConsumer {
             partition_starts.iter().map(topic_partition).collect();
         self.consumer.add_resolved(partition_starts.iter().map(PartitionStart::found).collect());
         let is_first = partition_starts.iter().any(|start| start.committed.is_none());
-        for PartitionStart { topic_partition, topic_id, committed, .. } in partition_starts {
-            self.commits.begin(topic_partition.clone(), topic_id.clone(), committed);
-            self.current.insert(topic_partition, topic_id);
+        for start in partition_starts {
+            self.commits.begin(&start);
+            self.current.insert(start.topic_partition, start.topic_id);
         }
         if self.commits_itself() && is_first {
             // Commit soon, or the next owner would apply the reset policy again and could skip

@@ -28,6 +28,8 @@ pub(super) struct PartitionStart {
     pub(super) topic_id: Bytes,
     /// The group's committed offset, if it has one.
     pub(super) committed: Option<u64>,
+    /// The metadata of that commit.
+    pub(super) metadata: Option<String>,
     /// Offset of the first record to deliver.
     pub(super) offset: u64,
 }
@@ -169,12 +171,12 @@ async fn partition_starts(
         let is_same = |offset: &&GroupOffset| {
             offset.topic == topic_partition.topic && offset.partition == topic_partition.partition
         };
-        offsets.iter().find(is_same).map(|offset| offset.offset)
+        offsets.iter().find(is_same)
     };
     let mut starts = Vec::with_capacity(topic_partitions.len());
     for topic_partition in topic_partitions {
-        let Some(at) = committed(&topic_partition).map(StartAt::Offset).or_else(|| start.start())
-        else {
+        let at = committed(&topic_partition).map(|commit| StartAt::Offset(commit.offset));
+        let Some(at) = at.or_else(|| start.start()) else {
             let TopicPartition { topic, partition } = topic_partition;
             return Err(GroupConsumeError::NoOffset { group: group.to_owned(), topic, partition });
         };
@@ -183,8 +185,10 @@ async fn partition_starts(
     let found = consumer::find_all(client, starts).await?;
     let offsets = found.into_iter().zip(added);
     let partition_start = |((topic_partition, offset), (_, topic_id))| {
-        let committed = committed(&topic_partition);
-        PartitionStart { topic_partition, topic_id, committed, offset }
+        let commit = committed(&topic_partition);
+        let metadata = commit.and_then(|commit| commit.metadata.clone());
+        let committed = commit.map(|commit| commit.offset);
+        PartitionStart { topic_partition, topic_id, committed, metadata, offset }
     };
     Ok(offsets.map(partition_start).collect())
 }

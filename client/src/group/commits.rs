@@ -12,7 +12,10 @@ use quipu_proto::v1;
 use quipu_proto::v1::groups_client::GroupsClient;
 use tokio::time::sleep;
 
+use super::background::PartitionStart;
+use super::handled::Handled;
 use super::heartbeat::HeartbeatState;
+use super::membership::text_of_id;
 use crate::calls::Target;
 use crate::client::Client;
 use crate::error::{CallError, ErrorCode};
@@ -41,6 +44,20 @@ struct PartitionProgress {
     /// The offset that may be committed.
     done: Option<u64>,
     committed: Option<u64>,
+    /// What a handler by key has finished out of order. It is committed while it starts at `done`.
+    handled: Option<Handled>,
+    committed_metadata: Option<String>,
+}
+
+impl PartitionProgress {
+    /// The offset and metadata to commit, unless the coordinator has them.
+    fn uncommitted(&self) -> Option<(u64, Option<String>)> {
+        let done = self.done?;
+        let metadata =
+            self.handled.as_ref().and_then(|it| it.text(&text_of_id(&self.topic_id)?, done));
+        let is_new = metadata.is_some() && metadata != self.committed_metadata;
+        (is_new || self.committed != self.done).then_some((done, metadata))
+    }
 }
 
 impl std::fmt::Debug for Commits {
@@ -56,15 +73,28 @@ impl Commits {
     }
 
     /// Starts tracking a newly assigned partition from its committed offset.
-    pub(super) fn begin(
-        &self,
-        topic_partition: TopicPartition,
-        topic_id: Bytes,
-        committed: Option<u64>,
-    ) {
-        self.progress()
-            .marks
-            .insert(topic_partition, PartitionProgress { topic_id, done: committed, committed });
+    pub(super) fn begin(&self, start: &PartitionStart) {
+        let PartitionStart { topic_partition, topic_id, committed, metadata, .. } = start;
+        let parse = |text: &String| Handled::parse(text, &text_of_id(topic_id)?, (*committed)?);
+        let mark = PartitionProgress {
+            topic_id: topic_id.clone(),
+            done: *committed,
+            committed: *committed,
+            handled: metadata.as_ref().and_then(parse),
+            committed_metadata: metadata.clone(),
+        };
+        self.progress().marks.insert(topic_partition.clone(), mark);
+    }
+
+    /// What this member or the partition's earlier owner has last finished out of order.
+    pub(super) fn handled(&self, topic_partition: &TopicPartition) -> Option<Handled> {
+        self.progress().marks.get(topic_partition)?.handled.clone()
+    }
+
+    pub(super) fn set_handled(&self, topic_partition: &TopicPartition, handled: Handled) {
+        if let Some(mark) = self.progress().marks.get_mut(topic_partition) {
+            mark.handled = Some(handled);
+        }
     }
 
     /// Marks everything before `offset` as processed.
@@ -78,10 +108,8 @@ impl Commits {
 
     /// Returns the offsets that a commit would send now.
     pub(super) fn uncommitted(&self) -> Vec<GroupOffset> {
-        let offsets = self.request(None).ok().flatten().map(|(_, offsets)| offsets);
-        let offset = |(topic_partition, offset): (TopicPartition, u64)| {
-            GroupOffset::new(topic_partition.topic, topic_partition.partition, offset)
-        };
+        let offsets = self.request(None).ok().flatten().map(|request| request.offsets);
+        let offset = |it: v1::GroupOffset| GroupOffset::new(it.topic, it.partition, it.offset);
         offsets.unwrap_or_default().into_iter().map(offset).collect()
     }
 
@@ -136,22 +164,34 @@ impl Commits {
         &self,
         topic_partitions: Option<&[TopicPartition]>,
     ) -> Result<(), CallError> {
-        let Some((request, offsets)) = self.request(topic_partitions)? else { return Ok(()) };
-        let target = Target::Coordinator(self.group.clone());
-        let shared = &self.client.shared;
-        shared
-            .call(&target, shared.call_policy(true), |connection| {
-                let request = request.clone();
-                async move { GroupsClient::new(connection.channel).commit_offsets(request).await }
-            })
-            .await?;
+        let Some(mut request) = self.request(topic_partitions)? else { return Ok(()) };
+        match self.send(&request).await {
+            // A full coordinator still takes offsets that need no more room than the last ones.
+            Err(error) if error.is(ErrorCode::GroupFull) => {
+                for offset in &mut request.offsets {
+                    offset.metadata = None;
+                }
+                self.send(&request).await?;
+            }
+            sent => sent?,
+        }
         let mut progress = self.progress();
-        for (topic_partition, offset) in offsets {
-            if let Some(mark) = progress.marks.get_mut(&topic_partition) {
-                mark.committed = Some(offset);
+        for v1::GroupOffset { topic, partition, offset, metadata, .. } in request.offsets {
+            if let Some(mark) = progress.marks.get_mut(&TopicPartition { topic, partition }) {
+                (mark.committed, mark.committed_metadata) = (Some(offset), metadata);
             }
         }
         Ok(())
+    }
+
+    async fn send(&self, request: &v1::CommitOffsetsRequest) -> Result<(), CallError> {
+        let target = Target::Coordinator(self.group.clone());
+        let shared = &self.client.shared;
+        let call = shared.call(&target, shared.call_policy(true), |connection| {
+            let request = request.clone();
+            async move { GroupsClient::new(connection.channel).commit_offsets(request).await }
+        });
+        call.await.map(drop)
     }
 
     /// Commits periodically. A lost session is detected by the heartbeats, not here.
@@ -164,11 +204,10 @@ impl Commits {
         }
     }
 
-    #[allow(clippy::type_complexity, reason = "a request and what it is about")]
     fn request(
         &self,
         topic_partitions: Option<&[TopicPartition]>,
-    ) -> Result<Option<(v1::CommitOffsetsRequest, Vec<(TopicPartition, u64)>)>, CallError> {
+    ) -> Result<Option<v1::CommitOffsetsRequest>, CallError> {
         let progress = self.progress();
         let committer = {
             let membership = self.heartbeat.membership();
@@ -178,7 +217,7 @@ impl Commits {
         let Some(((member_id, generation), assigned)) = committer else {
             return if progress.marks.is_empty() { Ok(None) } else { Err(not_a_member()) };
         };
-        let offsets: Vec<(TopicPartition, u64)> = progress
+        let offsets: Vec<v1::GroupOffset> = progress
             .marks
             .iter()
             .filter(|(topic_partition, _)| {
@@ -189,29 +228,23 @@ impl Commits {
             .filter(|(topic_partition, mark)| {
                 assigned.get(*topic_partition).is_none_or(|id| *id == mark.topic_id)
             })
-            .filter(|(_, mark)| mark.committed != mark.done)
-            .filter_map(|(topic_partition, mark)| Some((topic_partition.clone(), mark.done?)))
+            .filter_map(|(TopicPartition { topic, partition }, mark)| {
+                let (offset, metadata) = mark.uncommitted()?;
+                Some(GroupOffset { metadata, ..GroupOffset::new(topic, *partition, offset) }.into())
+            })
             .collect();
         if offsets.is_empty() {
             return Ok(None);
         }
         let request = v1::CommitOffsetsRequest {
             group: self.group.clone(),
-            offsets: offsets
-                .iter()
-                .map(|(topic_partition, offset)| v1::GroupOffset {
-                    topic: topic_partition.topic.clone(),
-                    partition: topic_partition.partition,
-                    offset: *offset,
-                    ..v1::GroupOffset::default()
-                })
-                .collect(),
+            offsets,
             timeout_ms: self.client.shared.request_timeout_ms(),
             member_id,
             generation,
             ..v1::CommitOffsetsRequest::default()
         };
-        Ok(Some((request, offsets)))
+        Ok(Some(request))
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {

@@ -12,6 +12,7 @@ mod by_key;
 mod commits;
 mod config;
 mod error;
+mod handled;
 mod heartbeat;
 mod membership;
 mod process;

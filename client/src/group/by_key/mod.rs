@@ -14,9 +14,9 @@ use std::time::Duration;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use self::schedule::Schedule;
+use self::schedule::{Schedule, Unfinished};
 use self::worker::Worker;
 use super::membership::text_of_id;
 use super::process::Work;
@@ -35,8 +35,9 @@ impl GroupConsumer {
     /// after `stop` completes and the running handlers have finished.
     ///
     /// Delivery is at least once. The group's offset never passes a record that is neither handled
-    /// nor a dead letter, so after a crash or a rebalance the later ones come again too. As in
-    /// [`GroupConsumer::process`], this call polls the handlers, and a lost session drops them.
+    /// nor a dead letter. A commit also says which later records are finished, and the next owner
+    /// skips those. As in [`GroupConsumer::process`], this call polls the handlers, and a lost
+    /// session drops them.
     ///
     /// ```no_run
     /// # use quipu_client::{Client, ConsumedRecord, GroupConfig, HandlerConfig};
@@ -97,8 +98,7 @@ impl GroupConsumer {
             if self.is_another_membership() || self.heartbeat.ended().is_some() {
                 (schedule, jobs) = (Schedule::new(&index, in_order), FuturesUnordered::new());
             } else {
-                let hold = |(key, offset): (&TopicPartition, u64)| (key.clone(), Work::at(offset));
-                self.in_progress = schedule.unfinished().map(hold).collect();
+                self.note_progress(&schedule);
             }
             let mut halted = self.revoked();
             let ends =
@@ -115,7 +115,8 @@ impl GroupConsumer {
                     continue;
                 }
             }
-            if self.current.keys().filter(|assigned| schedule.own(assigned)).count() > 0 {
+            let is_new = |it: &&TopicPartition| schedule.own(it, || self.commits.handled(it));
+            if self.current.keys().filter(is_new).count() > 0 {
                 let topic_ids = self.topic_ids();
                 (refresh, is_fresh) =
                     (refreshed(&index, topic_ids, Duration::ZERO, !has_topic).boxed(), false);
@@ -165,6 +166,17 @@ impl GroupConsumer {
         ending.unwrap_or(Ok(())).and(committed.map_err(Into::into))
     }
 
+    /// Keeps the commits at the first unfinished records, and tells a due one what is finished.
+    fn note_progress(&mut self, schedule: &Schedule<'_>) {
+        let hold = |(key, offset): (&TopicPartition, u64)| (key.clone(), Work::at(offset));
+        self.in_progress = schedule.unfinished().map(hold).collect();
+        if Instant::now() >= self.commit_at {
+            for (topic_partition, handled) in schedule.handled() {
+                self.commits.set_handled(topic_partition, handled);
+            }
+        }
+    }
+
     /// Starts no more handlers in these partitions. Once all have finished, moves the consumer back
     /// to the first unfinished records, and returns `true`.
     async fn halt(&mut self, schedule: &mut Schedule<'_>, partitions: &[TopicPartition]) -> bool {
@@ -176,10 +188,12 @@ impl GroupConsumer {
         let Some(halted) = schedule.take_halted() else { return false };
         for (halted, unfinished) in halted {
             let TopicPartition { topic, partition } = &halted;
-            if let Some(offset) = unfinished {
-                drop(
-                    Box::pin(self.consumer.seek(topic, *partition, StartAt::Offset(offset))).await,
-                );
+            if let Some(Unfinished { offset_first, handled }) = unfinished {
+                let first = StartAt::Offset(offset_first);
+                drop(Box::pin(self.consumer.seek(topic, *partition, first)).await);
+                if let Some(handled) = handled {
+                    self.commits.set_handled(&halted, handled);
+                }
             }
             self.in_progress.remove(&halted);
             if !self.is_paused(topic, *partition) {

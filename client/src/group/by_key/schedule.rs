@@ -5,9 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use tokio::sync::watch;
 
 use crate::dead_letters::{Index, Sequence};
+use crate::group::handled::{Handled, HandledFilter};
 use crate::{ConsumedRecord, TopicPartition};
 
 /// Reading pauses at this many unfinished records, or bytes of them.
@@ -29,11 +31,21 @@ pub(super) struct Schedule<'a> {
 
 #[derive(Default)]
 struct Partition {
-    /// The size of each unfinished record, by offset.
-    unfinished: BTreeMap<u64, usize>,
+    /// The size and key of each unfinished record, by offset.
+    unfinished: BTreeMap<u64, (usize, Option<Bytes>)>,
+    /// The offset after the last finished record.
+    finished_end: u64,
+    /// Recognizes the records that were finished before this partition was scheduled.
+    earlier: HandledFilter,
     queues: BTreeMap<Sequence, VecDeque<ConsumedRecord>>,
     /// Once it is set, no handler is called for this partition any more.
     is_halted: watch::Sender<bool>,
+}
+
+/// How far a partition with unfinished records is.
+pub(super) struct Unfinished {
+    pub(super) offset_first: u64,
+    pub(super) handled: Option<Handled>,
 }
 
 pub(super) struct Job {
@@ -59,11 +71,17 @@ impl<'a> Schedule<'a> {
         self.record_count < RECORDS_MAX && self.record_bytes < BYTES_MAX
     }
 
-    /// Starts to schedule a partition. Returns whether it is new.
-    pub(super) fn own(&mut self, topic_partition: &TopicPartition) -> bool {
+    /// Starts to schedule a partition, without what is `handled`. Returns whether it is new.
+    pub(super) fn own(
+        &mut self,
+        topic_partition: &TopicPartition,
+        handled: impl FnOnce() -> Option<Handled>,
+    ) -> bool {
         let is_new = !self.partitions.contains_key(topic_partition);
         if is_new {
-            self.partitions.insert(topic_partition.clone(), Partition::default());
+            let earlier = handled().map(HandledFilter::from).unwrap_or_default();
+            let partition = Partition { earlier, ..Partition::default() };
+            self.partitions.insert(topic_partition.clone(), partition);
         }
         is_new
     }
@@ -76,8 +94,12 @@ impl<'a> Schedule<'a> {
     pub(super) fn add(&mut self, record: ConsumedRecord) -> Option<Job> {
         let sequence = Sequence::of(&record);
         let partition = self.partitions.get_mut(&sequence.topic_partition)?;
+        if partition.earlier.skips(record.offset, record.key.as_ref()) {
+            partition.finished_end = record.offset + 1;
+            return None;
+        }
         let bytes = record.view().size_bytes();
-        partition.unfinished.insert(record.offset, bytes);
+        partition.unfinished.insert(record.offset, (bytes, record.key.clone()));
         self.record_count += 1;
         self.record_bytes += bytes;
         if let Some(queue) = partition.queues.get_mut(&sequence) {
@@ -112,8 +134,9 @@ impl<'a> Schedule<'a> {
         while let Some(record) = queue.pop_front_if(|it| index.has(&sequence, it)) {
             stored.push(record.offset);
         }
-        for bytes in finished.iter().chain(&stored).filter_map(|it| partition.unfinished.remove(it))
-        {
+        for offset in finished.iter().chain(&stored) {
+            let Some((bytes, _)) = partition.unfinished.remove(offset) else { continue };
+            partition.finished_end = partition.finished_end.max(offset + 1);
             self.record_count -= 1;
             self.record_bytes -= bytes;
         }
@@ -142,18 +165,19 @@ impl<'a> Schedule<'a> {
         }
     }
 
-    /// Forgets the halted partitions, and returns them with their first unfinished offsets. `None`
-    /// while one of them has a job.
-    pub(super) fn take_halted(&mut self) -> Option<Vec<(TopicPartition, Option<u64>)>> {
+    /// Forgets the halted partitions, and returns them with what is unfinished. `None` while one of
+    /// them has a job.
+    pub(super) fn take_halted(&mut self) -> Option<Vec<(TopicPartition, Option<Unfinished>)>> {
         let is_halted = |partition: &Partition| *partition.is_halted.borrow();
         if self.partitions.values().any(|it| is_halted(it) && !it.queues.is_empty()) {
             return None;
         }
         let halted = self.partitions.extract_if(.., |_, partition| is_halted(partition));
-        let forget = |(topic_partition, Partition { unfinished, .. })| {
-            self.record_count -= unfinished.len();
-            self.record_bytes -= unfinished.values().sum::<usize>();
-            (topic_partition, unfinished.into_keys().next())
+        let forget = |(topic_partition, partition): (TopicPartition, Partition)| {
+            self.record_count -= partition.unfinished.len();
+            self.record_bytes -= partition.unfinished.values().map(|it| it.0).sum::<usize>();
+            let from = |&offset_first| Unfinished { offset_first, handled: partition.handled() };
+            (topic_partition, partition.unfinished.keys().next().map(from))
         };
         Some(halted.map(forget).collect())
     }
@@ -161,5 +185,17 @@ impl<'a> Schedule<'a> {
     /// The first unfinished offset of each partition that has one.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = (&TopicPartition, u64)> {
         self.partitions.iter().filter_map(|(key, it)| Some((key, *it.unfinished.keys().next()?)))
+    }
+
+    /// The partitions in which a finished record follows an unfinished one.
+    pub(super) fn handled(&self) -> impl Iterator<Item = (&TopicPartition, Handled)> {
+        self.partitions.iter().filter_map(|(key, it)| Some((key, it.handled()?)))
+    }
+}
+
+impl Partition {
+    fn handled(&self) -> Option<Handled> {
+        let unfinished = self.unfinished.iter().map(|(offset, (_, key))| (*offset, key.as_ref()));
+        Handled::of(unfinished, self.finished_end)
     }
 }

@@ -31,7 +31,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ),
     ("seek", r#"{"topic":"t","to":"0"}"#, "read group:g, read topic:t"),
     ("leave", "", "read group:g"),
-    ("describe_group", "", "describe group:g"),
+    ("describe_group list_offsets", "", "describe group:g"),
     ("delete_group", "", "delete group:g"),
     ("health list_nodes traffic latency backup integrity describe_access", "", "describe cluster"),
 ];

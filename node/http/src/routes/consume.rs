@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::Caller;
-use crate::extract::{self, GroupPath, Json, Path};
+use crate::extract::{self, GroupPath, Json, NoParameters, Path};
 use crate::outgoing::{self, Event};
 use crate::problem::Reply;
 use node_runtime::limits;
@@ -66,6 +66,14 @@ struct Offset {
     partition: u32,
     /// The next offset to consume.
     offset: u64,
+    /// Free text of the committer, at most 4 KiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Offsets {
+    offsets: Vec<Offset>,
 }
 
 /// Join a group, and read the member's events after the committed offsets.
@@ -88,14 +96,12 @@ pub(super) async fn poll(
     };
     let node_gateway::Polled { page, member_id, generation, offsets } =
         session.ctx.unless_stopped(session.poll(poll)).await?;
-    let offset =
-        |it: GroupOffset| Offset { topic: it.topic, partition: it.partition, offset: it.offset };
     Ok(Json(Polled {
         events: outgoing::events(&page.events),
         commit: Commit {
             member_id,
             generation,
-            offsets: offsets.into_iter().map(offset).collect(),
+            offsets: offsets.into_iter().map(Offset::from).collect(),
         },
         warnings: page.warnings,
     }))
@@ -122,17 +128,41 @@ pub(super) async fn commit(
     Ok(StatusCode::NO_CONTENT)
 }
 
+/// List a group's committed offsets, with their metadata.
+#[utoipa::path(get, path = "/v1/groups/{group}/offsets", tag = "groups",
+    params(GroupPath), responses((status = 200, body = Offsets)))]
+pub(super) async fn list_offsets(
+    session: Caller,
+    Path(path): Path<GroupPath>,
+) -> Reply<Json<Offsets>> {
+    let offsets = session.client.groups().fetch(&path.group, &[]).boxed().await?;
+    Ok(Json(Offsets { offsets: offsets.into_iter().map(Offset::from).collect() }))
+}
+
 /// Leave a group, so that the other members get the partitions at once.
 #[utoipa::path(delete, path = "/v1/groups/{group}/members/{member}", tag = "groups",
     params(MemberPath), responses((status = 204)))]
-pub(super) async fn leave(session: Caller, Path(path): Path<MemberPath>) -> Reply<StatusCode> {
+pub(super) async fn leave(
+    session: Caller,
+    Path(path): Path<MemberPath>,
+    _: NoParameters,
+) -> Reply<StatusCode> {
     session.leave(path.group, path.member).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
+impl From<GroupOffset> for Offset {
+    fn from(GroupOffset { topic, partition, offset, metadata, .. }: GroupOffset) -> Offset {
+        Offset { topic, partition, offset, metadata }
+    }
+}
+
 impl Commit {
     pub(super) fn into_parts(self) -> ((String, i64), Vec<GroupOffset>) {
-        let offset = |it: Offset| GroupOffset::new(it.topic, it.partition, it.offset);
+        let offset = |it: Offset| GroupOffset {
+            metadata: it.metadata,
+            ..GroupOffset::new(it.topic, it.partition, it.offset)
+        };
         ((self.member_id, self.generation), self.offsets.into_iter().map(offset).collect())
     }
 }

@@ -37,6 +37,7 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(sql::sql))
         .routes(routes!(consume::poll))
         .routes(routes!(consume::commit))
+        .routes(routes!(consume::list_offsets))
         .routes(routes!(consume::leave))
         .routes(routes!(groups::list_groups))
         .routes(routes!(groups::describe_group, groups::delete_group))
