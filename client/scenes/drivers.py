@@ -9,7 +9,8 @@ A driver has the calls of the blocking Python client, and returns plain dictiona
   once, and its handler fails after the last.
 - `process(topic, count, poison)` handles events by key until `count` have succeeded, and returns
   them. Each takes 50 ms, and those whose data is in `poison` fail.
-- `increment(topic, key)` appends the next number through a repository.
+- `increment(topic, key)` appends the next number through a repository, and
+  `execute(topic, key, events)` these events.
 """
 
 import asyncio
@@ -83,6 +84,10 @@ class Blocking:
             for event in islice(events, count):
                 self.client.append_atomic(copy_of(event, to), commit=events.current_commit())
             raise HandlerError
+
+    def _execute(self, topic, key, events):
+        repository = self.module.Repository(self.client, topic, 0, lambda count, _: count + 1)
+        return repository.execute(key, lambda _: events)
 
     def _increment(self, topic, key):
         counters = self.module.Repository(self.client, topic, 0, lambda _, event: event.data)

@@ -1,8 +1,11 @@
 """What the blocking, the asyncio and the TypeScript client must all do, against real nodes."""
 
+import asyncio
+import inspect
 import json
 import multiprocessing
 import threading
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from datetime import UTC, datetime
@@ -10,9 +13,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 import quipu
+import quipu.aio
 from quipu import NewEvent, Part
 
-from cluster import AIRCRAFT, FLIGHT, LATE, Cluster, until
+from cluster import AIRCRAFT, FLIGHT, LATE, ROOT, Cluster, until
 from drivers import Asyncio, Blocking, TypeScript
 
 
@@ -47,6 +51,17 @@ def losing_answers(cluster):
         threading.Thread(target=proxy.serve_forever, args=[0.01], daemon=True).start()
         yield f"http://127.0.0.1:{proxy.server_port}"
         proxy.shutdown()
+
+
+def javascript(cluster, text):
+    """Runs a module with `quipu` and a `client`, and returns the JSON that it prints."""
+    index = (ROOT / "client/typescript/dist/src/index.js").as_uri()
+    start = f'import * as quipu from "{index}"; const client = new quipu.Client();'
+    return json.loads(cluster.run("node", "--input-type=module", "-e", start + text))
+
+
+def committed(cluster, group):
+    return [it["offset"] for it in cluster.call("GET", f"groups/{group}/offsets")["offsets"]]
 
 
 def test_the_flights_give_what_the_command_line_gives(cluster, flights, connect):
@@ -263,7 +278,9 @@ def test_a_poisoned_key_stops_only_itself_until_it_is_retried(cluster, connect, 
 
     failed, *behind = cluster.lines("dead-letters", "ls", topic)
     assert (failed["origin"], failed["attempts"]) == (f"{topic}/0:7", 2)
-    assert failed["error"].endswith("poison 7") and failed["record"]["key"] == "k7"
+    message, innermost, *_ = failed["error"].splitlines()
+    assert message.endswith("poison 7") and failed["record"]["key"] == "k7"
+    assert innermost.startswith("    at ") and "driver" in innermost
     assert [(it["status"], int(it["record"]["value"])) for it in behind] == [
         ("waiting", number) for number in waiting
     ]
@@ -362,6 +379,174 @@ def test_handlers_share_a_topic_and_hand_partitions_over(cluster, connect):
         handled = data(first.result()) + second
     lag = sum(it["lag"] for it in cluster.call("GET", f"groups/{topic}")["partitions"])
     assert len(set(handled)) == len(handled) == 400 - lag
+
+
+def test_the_next_handler_in_any_language_skips_what_was_handled_out_of_order(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    keys = ["a", "b", "a", None, None, "b", "c", "c"]
+    client.append(topic, [NewEvent("t", number, subject=key) for number, key in enumerate(keys)])
+    stuck, finished, rest = [0, 3, 7], [1, 4, 5, 6], [0, 2, 3, 7]
+    options = {"group": topic, "attempts": 999}
+
+    def command(text):
+        flags = ["-g", topic, "-q", "--attempts", 999, "--backoff", "1m", "--idle-exit", "4s"]
+        return sorted(map(int, cluster.quipu("consume", topic, *flags, "--exec", text).split()))
+
+    assert sorted(data(client.process(topic, 4, stuck, **options))) == finished
+    assert committed(cluster, topic) == [0]
+    assert command("cat") == rest
+    cluster.quipu("group", "seek", topic, "--topic", topic, "--to", "earliest")
+    assert command("grep '^[^037]'") == finished
+    assert sorted(data(client.process(topic, 4, [], **options))) == rest
+    assert committed(cluster, topic) == [8]
+
+
+def test_handled_events_are_skipped_only_while_the_commit_describes_the_topic(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    client.append(topic, [NewEvent("t", number, subject=key) for number, key in enumerate("abcab")])
+    topic_id = client.describe_topic(topic)["id"]
+
+    def handled(group, metadata, count):
+        offset = {"topic": topic, "partition": 0, "offset": 0, "metadata": f"by-key/1 {metadata}"}
+        cluster.call("POST", f"groups/{topic}-{group}/commit", {"offsets": [offset]})
+        return sorted(data(client.process(topic, count, [], group=f"{topic}-{group}")))
+
+    assert handled("same", f"{topic_id} 0,5", 2) == [0, 3]
+    assert handled("restored", "another 0,5", 5) == [0, 1, 2, 3, 4]
+    assert handled("moved", f"{topic_id} 1,4", 5) == [0, 1, 2, 3, 4]
+    client.erase(topic, "b")
+    assert handled("erased", f"{topic_id} 0,1,4", 3) == [0, 2, 3]
+
+
+@pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
+def test_subscriptions_outlast_an_outage(connect, tmp_path):
+    with Cluster(tmp_path, "-n", 1) as own:
+        topic, threads = own.topic(1), ThreadPoolExecutor()
+        client = quipu.Client(own.urls)
+        client.append(topic, NewEvent("t", 0))
+        follower, consumer, handler = (connect(own.urls, timeout=2) for _ in range(3))
+        subscriptions = [
+            threads.submit(follower.follow, topic, 2),
+            threads.submit(consumer.consume, topic, 2, "stop", group="consumer"),
+            threads.submit(handler.process, topic, 2, [], group="handler"),
+        ]
+        until(lambda: committed(own, "consumer") == committed(own, "handler") == [1])
+        with own.killed(0):
+            with pytest.raises(quipu.UnavailableError):
+                connect(own.urls, timeout=1).process(topic, 1, [], group="late")
+            # Each subscription has now been without a node for longer than a poll and its timeout.
+            with pytest.raises(quipu.UnavailableError):
+                quipu.Client(own.urls, timeout=9).describe_topic(topic)
+        client.append(topic, NewEvent("t", 1))
+        assert [data(it.result(60)) for it in subscriptions] == [[0, 1]] * 3
+
+
+def test_a_command_is_stored_whole_or_raises(cluster, connect):
+    client, topic = connect(), cluster.topic(1, ids="unique")
+
+    def execute(key, *ids, topic=topic):
+        return client.execute(topic, key, [NewEvent("t", id=id) for id in ids])
+
+    assert execute("a", "1", "2") == execute("a", "1", "2") == 2
+    for key, ids, appended in [("a", "33", 0), ("b", "1", 0), ("a", "24", 1)]:
+        with pytest.raises(quipu.DuplicateIdError, match=f"{appended} of the command") as refused:
+            execute(key, *ids)
+        assert refused.value.may_have_happened == bool(appended)
+    assert [it["id"] for it in client.read(topic)] == ["1", "2", "4"]
+    assert execute("a", "3", "3", topic=cluster.topic(1)) == 2
+
+
+def test_an_existing_topic_with_other_settings_is_named(cluster, connect):
+    client, topic = connect(), cluster.topic(2, **{"retention.ms": "7d"})
+    with warnings.catch_warnings(action="error", category=quipu.QuipuWarning):
+        client.create_topic(topic)
+        client.create_topic(topic, partitions=2, settings={"keys": "indexed", "retention.ms": "7d"})
+    with pytest.warns(quipu.QuipuWarning, match="604800000 instead of 1d, partitions=2 instead"):
+        client.create_topic(topic, partitions=3, settings={"retention.ms": "1d"})
+    with pytest.raises(quipu.QuipuError, match="TOPIC_EXISTS.*ids=any instead of unique"):
+        client.create_topic(topic, settings={"ids": "unique"})
+
+
+def test_javascript_refuses_unknown_options_and_results_that_never_ran(cluster):
+    topic = cluster.topic(1)
+    cluster.quipu("append", topic, "-K", ":", input="k:1\n")
+    calls = [
+        "new quipu.Client(undefined, { timeout: 3 })",
+        "client.createTopic(t, { partition: 3 })",
+        "client.append(t, event, { key: 'k', expected_version: 0 })",
+        "client.append(t, event, 0)",
+        "client.appendAtomic([{ topic: t, key: 'k', events: event, expected_version: 0 }])",
+        "client.appendAtomic([{ topic: t, key: 'k', events: event, expectedVersion: null }])",
+        "client.erase(t, 'k', { dryRun: true })",
+        "client.page(t, { from: 'latest' })",
+        "client.follow(t, { from: 'latest' }).next()",
+        "client.load(t, 'k', { from: 1 })",
+        "client.state(t, 'k', 1)",
+        "client.get('e', { topic: t })",
+        "client.consume(t, { group: t, from: 'latest', signal }, () => {})",
+        "client.consume(t, { group: t, signal }, function* () {})",
+        "client.process(t, { group: t, signal }, async function* () {})",
+        "client.process(t, { group: t, signal })",
+        "new quipu.Repository(client, t, () => 0, async () => 1).load('k')",
+    ]
+    tries = "".join(f"await attempt((signal) => {call});" for call in calls)
+    outcomes = javascript(
+        cluster,
+        f"""const [t, event, outcomes] = ["{topic}", {{ type: "t" }}, []];
+        const attempt = (call) => (async () => call(AbortSignal.timeout(20_000)))()
+            .then(() => outcomes.push("accepted"), (error) => outcomes.push(error.name));
+        {tries} console.log(JSON.stringify(outcomes));""",
+    )
+    assert dict(zip(calls, outcomes, strict=True)) == dict.fromkeys(calls, "TypeError")
+    assert committed(cluster, topic) == [0] and cluster.lines("dead-letters", "ls", topic) == []
+
+
+def test_python_refuses_results_that_never_ran(cluster):
+    client, topic = quipu.Client(cluster.urls), cluster.topic(1)
+    client.append(topic, NewEvent("t"), key="k")
+
+    async def coroutine(*_):
+        pass
+
+    async def forgets_to_await(event):
+        return coroutine(event)
+
+    def generator(_):
+        yield
+
+    async def process(handle):
+        async with quipu.aio.Client(cluster.urls) as client:
+            await asyncio.wait_for(client.process(topic, handle, group=topic), 30)
+
+    for refused in [
+        lambda: asyncio.run(process(forgets_to_await)),
+        lambda: asyncio.run(process(generator)),
+        lambda: client.process(topic, lambda event: coroutine(event), group=topic),
+        lambda: quipu.Repository(client, topic, 0, coroutine).load("k"),
+    ]:
+        with pytest.raises(TypeError, match="never run"):
+            refused()
+    assert committed(cluster, topic) == [0] and cluster.lines("dead-letters", "ls", topic) == []
+
+
+@pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
+@pytest.mark.parametrize("error", [StopIteration, asyncio.CancelledError])
+def test_an_exception_that_means_something_to_asyncio_is_a_failure_like_any(cluster, error):
+    client, topic, stop = quipu.Client(cluster.urls), cluster.topic(1), threading.Event()
+    client.append(topic, NewEvent("t"))
+
+    def fail(_):
+        stop.set()
+        raise error
+
+    client.process(topic, fail, group=topic, attempts=1, stop=stop)
+    [letter] = cluster.lines("dead-letters", "ls", topic)
+    assert error.__name__ in letter["error"] and ".fail (" in letter["error"]
+
+
+def test_help_shows_what_a_call_returns():
+    for client in quipu.Client, quipu.aio.Client:
+        assert inspect.signature(client.append).return_annotation is quipu.Appended
 
 
 def test_logins_and_certificates_are_checked(secure, connect):

@@ -2,7 +2,7 @@
 
 `_calls`, `_group` and `_repository` hold the logic once, as generators that yield requests.
 `_session` adds retries and failover, and `_blocking` and `aio` do the I/O.
-`_handlers` and `_dead_letters` run `process` for both, on asyncio.
+`_handlers`, `_progress` and `_dead_letters` run `process` for both, on asyncio.
 """
 
 from ._blocking import Client, Consumer, Repository
@@ -10,6 +10,7 @@ from ._calls import Part
 from ._errors import (
     AccessError,
     ConflictError,
+    DuplicateIdError,
     NotFoundError,
     PermanentError,
     QuipuError,
@@ -25,6 +26,7 @@ __all__ = [
     "Client",
     "ConflictError",
     "Consumer",
+    "DuplicateIdError",
     "Event",
     "KeyEvents",
     "NewEvent",

@@ -18,7 +18,15 @@ from ._calls import LONG_POLL_SECONDS, Key, ReadOptions
 from ._group import Member
 from ._handlers import ProcessOptions, Processor
 from ._repository import Aggregates, Decide
-from ._session import CONNECT_SECONDS, NoResponse, Request, Response, Session, Steps
+from ._session import (
+    CONNECT_SECONDS,
+    NoResponse,
+    Request,
+    Response,
+    Session,
+    Steps,
+    show_result_type,
+)
 from ._types import Event, State
 
 P = ParamSpec("P")
@@ -32,6 +40,7 @@ def _method(
     def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._run(call(self, *args, **kwargs))
 
+    show_result_type(method)
     return method
 
 
@@ -54,7 +63,7 @@ class Client(Session):
         return self._events(topic, options, 0)
 
     def follow(self, topic: str, **options: Unpack[ReadOptions]) -> Iterator[Event]:
-        """Like `read`, but waits for new events."""
+        """Like `read`, but waits for new events, also through an outage."""
         return self._events(topic, options, LONG_POLL_SECONDS)
 
     def process(
@@ -67,10 +76,20 @@ class Client(Session):
         """
         if inspect.iscoroutinefunction(handle):
             raise TypeError("an async handler needs the client of quipu.aio")
+        if not callable(handle):
+            raise TypeError("a handler is a function")
+
+        def call(event: Event) -> object:
+            try:
+                return handle(event)
+            except StopIteration as error:
+                # A future of asyncio can't hold this exception, and would never complete.
+                raise RuntimeError("the handler raised StopIteration") from error
+
         with ThreadPoolExecutor(max(1, options.get("at_once", 16))) as threads:
 
             def in_thread(event: Event) -> Awaitable[object]:
-                return asyncio.wrap_future(threads.submit(handle, event))
+                return asyncio.wrap_future(threads.submit(call, event))
 
             def run(steps: Steps[T]) -> Awaitable[T]:
                 return asyncio.to_thread(self._run, steps)
@@ -90,7 +109,7 @@ class Client(Session):
         page = self.page(topic, **options)
         yield from page.events
         while page.more or wait:
-            page = self.page(topic, wait=wait, **(options | {"cursor": page.cursor}))
+            page = self._run(_calls.page_after(self, topic, page, options, wait))
             yield from page.events
 
     def _run(self, steps: Steps[T]) -> T:

@@ -1,14 +1,16 @@
 """The client's calls, without I/O. Both clients make methods of these functions."""
 
+import re
 from base64 import b64encode
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass
 from datetime import datetime
+from functools import partial
 from typing import Any, TypedDict
 from urllib.parse import quote
 
-from ._errors import QuipuError
-from ._session import Session, Steps, warn
+from ._errors import AccessError, QuipuError
+from ._session import Session, Steps, outlasting, warn
 from ._types import (
     Ancestor,
     Appended,
@@ -29,6 +31,8 @@ Moment = int | str | datetime
 Events = NewEvent | Mapping[str, Any] | Iterable[NewEvent | Mapping[str, Any]]
 
 LONG_POLL_SECONDS = 5.0
+UNITS = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+UNITS |= {"KiB": 1 << 10, "MiB": 1 << 20, "GiB": 1 << 30, "TiB": 1 << 40}
 
 
 class ReadOptions(TypedDict, total=False):
@@ -50,15 +54,38 @@ class Part:
 
 
 def create_topic(
-    self: Session, name: str, *, partitions: int = 1, settings: Mapping[str, str] | None = None
+    self: Session,
+    name: str,
+    *,
+    partitions: int | None = None,
+    settings: Mapping[str, str] | None = None,
 ) -> Steps[None]:
-    """Creates a topic, unless one of this name exists."""
-    topic = {"name": name, "partitions": partitions, "settings": dict(settings or {})}
+    """Creates a topic, by default with one partition, unless one of this name exists.
+
+    Warns if that has other partitions or settings, and raises if it lacks `ids=unique`.
+    """
+    settings = dict(settings or {})
+    topic = {"name": name, "partitions": partitions, "settings": settings}
     try:
         yield from self._call("POST", "/v1/topics", body=topic)
+        return
     except QuipuError as error:
         if error.code != "TOPIC_EXISTS":
             raise
+        problem = error.problem
+    if not (partitions or settings):
+        return
+    try:
+        existing = yield from describe_topic(self, name)
+    except AccessError as error:
+        warn(f"topic {name} exists, perhaps with other settings: {error}")
+        return
+    if differences := _differences(existing, partitions, settings):
+        detail = f"topic {name} exists with {', '.join(differences)}"
+        # Without unique ids, each repeat of an append would be stored again.
+        if settings.get("ids") == "unique" != existing.settings.get("ids"):
+            raise QuipuError(problem | {"detail": detail})
+        warn(detail)
 
 
 def describe_topic(self: Session, name: str) -> Steps[Topic]:
@@ -141,6 +168,14 @@ def page(
     return Page([event_of(event) for event in answer["events"]], answer["cursor"], answer["more"])
 
 
+def page_after(
+    self: Session, topic: str, last: Page, options: ReadOptions, wait: float
+) -> Steps[Page]:
+    """The next page of `read`, or with `wait` of `follow`, which outlasts an outage."""
+    call = partial(page, self, topic, wait=wait, **(options | {"cursor": last.cursor}))
+    return outlasting(call) if wait else call()
+
+
 def load(self: Session, topic: str, key: Key, *, after: int = 0) -> Steps[KeyEvents]:
     """Returns a key's events after the version `after`, and its version."""
     path, query = _resource(topic, key)
@@ -187,6 +222,24 @@ def segment(name: str) -> str:
     if name in ("", ".", ".."):
         raise ValueError(f"{name!r} is not a name")
     return quote(name, safe="")
+
+
+def _differences(topic: Topic, partitions: int | None, settings: Mapping[str, str]) -> list[str]:
+    """Leaves out the settings that the description lacks, which may need a permission."""
+
+    def normal(value: str) -> list[str]:
+        number = re.fullmatch(r"([0-9]+)(\w+)", value)
+        if number and number[2] in UNITS:
+            return [str(int(number[1]) * UNITS[number[2]])]
+        return sorted(item.strip() for item in value.split(","))
+
+    actual = topic.settings | {"partitions": str(topic.partitions)}
+    wanted = {**settings, "partitions": str(partitions or "")}
+    return [
+        f"{name}={actual[name]} instead of {value}"
+        for name, value in wanted.items()
+        if value and name in actual and normal(actual[name]) != normal(value)
+    ]
 
 
 def _cloud_events(events: Events) -> list[Mapping[str, Any]]:

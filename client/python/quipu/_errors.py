@@ -10,7 +10,7 @@ class QuipuError(Exception):
         super().__init__(problem)
         self.problem = problem
         self.code: str = problem["code"]
-        """A code of docs/errors.md, `NOT_FOUND`, `UNREACHABLE` or `BAD_ANSWER`."""
+        """A code of docs/errors.md, `NOT_FOUND`, `UNREACHABLE`, `BAD_ANSWER` or `DUPLICATE_ID`."""
         self.may_have_happened: bool = problem["outcome"] == "unknown"
 
     def __str__(self) -> str:
@@ -29,6 +29,13 @@ class ConflictError(QuipuError):
     @property
     def key(self) -> str:
         return str(self.problem.get("key", ""))
+
+
+class DuplicateIdError(QuipuError):
+    """A repository's command is no repeat, but `ids=unique` leaves some of its events out.
+
+    `may_have_happened` says whether the others were appended.
+    """
 
 
 class NotFoundError(QuipuError):

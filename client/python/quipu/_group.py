@@ -7,7 +7,7 @@ from typing import Any, Generic, TypeVar
 
 from ._calls import LONG_POLL_SECONDS, Moment, position, segment
 from ._errors import QuipuError
-from ._session import Session, Steps, warn
+from ._session import Session, Steps, outlasting, warn
 from ._types import Event, event_of
 
 C = TypeVar("C", bound=Session)
@@ -59,16 +59,20 @@ class Member(Generic[C]):
         self._current = None
         # Only a poll keeps the session alive, so a slow handler gets the rest of its page again.
         while not self._unhandled or time.monotonic() >= self._page_deadline:
-            yield from self._commit()
-            path = f"{self._member}/poll"
-            answer = yield from self._client._call(
-                "POST", path, body=self._poll, wait=LONG_POLL_SECONDS
-            )
-            self._unhandled = deque(map(event_of, answer["events"]))
-            self._page_commit = answer["commit"]
-            self._page_deadline = time.monotonic() + self._page_seconds
+            # The first poll fails like any call, since the URL may be wrong.
+            yield from outlasting(self._next_page) if self._page_deadline else self._next_page()
         self._current = self._unhandled.popleft()
         return self._current
+
+    def _next_page(self) -> Steps[None]:
+        yield from self._commit()
+        path = f"{self._member}/poll"
+        answer = yield from self._client._call(
+            "POST", path, body=self._poll, wait=LONG_POLL_SECONDS
+        )
+        self._unhandled = deque(map(event_of, answer["events"]))
+        self._page_commit = answer["commit"]
+        self._page_deadline = time.monotonic() + self._page_seconds
 
     def _leave(self, handler_failed: bool) -> Steps[None]:
         if handler_failed and self._current:

@@ -14,11 +14,13 @@ from copy import deepcopy
 from inspect import isawaitable
 from typing import Literal, Protocol, Required, TypedDict
 
+from ._callbacks import refuse_unrun, with_stack
 from ._calls import Moment, segment
 from ._dead_letters import DeadLetters, Json, Run, Sequence, origin_of, sequence_of
-from ._errors import PermanentError, QuipuError
+from ._errors import NotFoundError, PermanentError, QuipuError, UnavailableError
 from ._group import SESSION_ENDED, Member
-from ._session import Session, warn
+from ._progress import Progress
+from ._session import Session, warn, warn_of_outage
 from ._types import Event, event_of
 
 # How often a member commits, polls, and looks for dead letters to handle.
@@ -89,10 +91,9 @@ class Processor(Member[Session]):
         self._failure: BaseException | None = None
         # The topic was restored or created again since the positions were read.
         self._is_replaced = False
-        # The next offset to read, and the sizes of the unfinished events before it.
-        self._positions: dict[int, int] = {}
-        self._unfinished: dict[tuple[int, int], int] = {}
-        self._committed: dict[int, int] = {}
+        # The member's partitions, and its id and generation when it got them.
+        self._progress: dict[int, Progress] = {}
+        self._committer: Json = {}
         self._queues: dict[Sequence, deque[Json]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -100,26 +101,39 @@ class Processor(Member[Session]):
         await self._letters.create()
         try:
             while not self._stop.is_set():
-                await self._serve_assignment()
+                try:
+                    await self._serve_assignment()
+                except UnavailableError as error:
+                    warn_of_outage(error)
+                    self._failure = None
+                    await self._tick()
         finally:
-            await self._call("DELETE", self._member)
+            # Without this call, the session times out.
+            with suppress(UnavailableError):
+                await self._call("DELETE", self._member)
 
     async def _serve_assignment(self) -> None:
-        """Works until the assignment may change."""
-        self._letters.described, self._is_replaced = await self._letters.describe(), False
+        """Works until the assignment may change, or the cluster is unavailable."""
+        described = await self._letters.describe()
+        # An outage may have prevented the last assignment's commit, which is about one topic only.
+        if self._letters.described and self._letters.described.id == described.id:
+            await self._commit_finished()
+        self._letters.described, self._is_replaced, self._progress = described, False, {}
         committer = await self._heartbeat()
-        group = await self._describe()
+        group, metadata = await self._describe(), await self._metadata()
         # Only an unchanged generation shows that these partitions are those of `committer`.
         if await self._heartbeat() != committer:
             return
         members = members_of(group)
-        self._committed = {
-            it["partition"]: it["committed_offset"]
+        self._committer, topic_id = committer, described.id
+        self._progress = {
+            it["partition"]: Progress(
+                topic_id, it["committed_offset"], metadata.get(it["partition"])
+            )
             for it in group["partitions"]
             if (it["topic"], it["member_id"]) == (self._topic, committer["member_id"])
             and it["committed_offset"] is not None
         }
-        self._positions, self._unfinished = dict(self._committed), {}
         self._halted.clear()
         # The earlier owner of a partition may have written dead letters.
         await self._letters.refresh()
@@ -128,14 +142,14 @@ class Processor(Member[Session]):
             while not self._stop.is_set():
                 for sequence in list(self._letters.by_sequence):
                     is_due = self._letters.next_due(sequence, self._in_order) is not None
-                    if is_due and sequence[0] in self._positions:
+                    if is_due and sequence[0] in self._progress:
                         self._queue_of(sequence)
                 await self._tick()
-                if self._failure or self._is_replaced:
+                if self._failure or self._is_replaced or self._stop.is_set():
                     break
+                await self._commit_finished()
                 if members_of(await self._describe()) != members:
                     break
-                await self._commit_finished(committer)
                 if await self._heartbeat() != committer:
                     break
                 await self._letters.refresh()
@@ -143,8 +157,12 @@ class Processor(Member[Session]):
             self._halted.set()
             reader.cancel()
             await asyncio.wait([reader, *self._tasks])
-            if not self._is_replaced:
-                await self._commit_finished(committer)
+            if self._is_replaced:
+                self._progress = {}
+            try:
+                await self._commit_finished()
+            except UnavailableError as error:
+                warn(f"the last handled events are not committed yet: {error}")
         if self._failure:
             raise self._failure
 
@@ -154,10 +172,10 @@ class Processor(Member[Session]):
             await asyncio.sleep(0.05)
 
     async def _read(self) -> None:
-        if not self._positions:
+        if not self._progress:
             return
         path = f"/v1/topics/{segment(self._topic)}/events"
-        query = {"partitions": ",".join(map(str, self._positions)), "where": self._poll["where"]}
+        query = {"partitions": ",".join(map(str, self._progress)), "where": self._poll["where"]}
         # A cursor is the topic's number, and each partition with its offset.
         latest = await self._call("GET", path, query | {"from": "latest", "limit": 1})
         cursor = topic_number = latest["cursor"].split("_")[0]
@@ -165,10 +183,11 @@ class Processor(Member[Session]):
         if described and described.id != (await self._letters.describe()).id:
             self._is_replaced = True
             return
-        cursor += "".join(f"_{number}.{offset}" for number, offset in self._positions.items())
+        cursor += "".join(f"_{number}.{it.position}" for number, it in self._progress.items())
         while True:
-            sizes = self._unfinished.values()
-            if len(sizes) >= UNFINISHED_MAX or sum(sizes) >= UNFINISHED_CHARACTERS_MAX:
+            count = sum(len(it.unfinished) for it in self._progress.values())
+            characters = sum(it.characters for it in self._progress.values())
+            if count >= UNFINISHED_MAX or characters >= UNFINISHED_CHARACTERS_MAX:
                 await asyncio.sleep(0.02)
                 continue
             page = await self._call("GET", path, query | {"cursor": cursor, "wait_ms": 1000})
@@ -178,10 +197,11 @@ class Processor(Member[Session]):
                 return
             for event in page["events"]:
                 size = len(str(event.get("data", event.get("data_base64"))))
-                self._unfinished[event["partition"], event["offset"]] = size
-                self._queue_of(sequence_of(event)).append(event)
-            pairs = (pair.split(".") for pair in cursor.split("_")[1:])
-            self._positions = {int(number): int(offset) for number, offset in pairs}
+                sequence = sequence_of(event)
+                if self._progress[event["partition"]].add(event["offset"], sequence, size):
+                    self._queue_of(sequence).append(event)
+            for number, offset in (pair.split(".") for pair in cursor.split("_")[1:]):
+                self._progress[int(number)].position = int(offset)
 
     def _queue_of(self, sequence: Sequence) -> deque[Json]:
         """Each sequence with a queue has one task, which ends when nothing is left to do."""
@@ -192,9 +212,14 @@ class Processor(Member[Session]):
 
     async def _work(self, sequence: Sequence) -> None:
         try:
-            with suppress(HaltedError):
-                while not self._halted.is_set() and await self._step(sequence):
-                    pass
+            while not self._halted.is_set() and await self._step(sequence):
+                pass
+        except HaltedError:
+            pass
+        except BaseException:
+            # The sequence's later events must not overtake the one that is left unfinished.
+            self._halted.set()
+            raise
         finally:
             del self._queues[sequence]
 
@@ -220,7 +245,7 @@ class Processor(Member[Session]):
         else:
             return False
         for event in finished:
-            del self._unfinished[event["partition"], event["offset"]]
+            self._progress[event["partition"]].finish(event["offset"])
         return True
 
     async def _attempt(self, event: Json, earlier_attempts: int) -> bool:
@@ -234,13 +259,19 @@ class Processor(Member[Session]):
                     # A copy, since the handler may change its data.
                     result: object = self._handle(event_of(deepcopy(event)))
                     if isawaitable(result):
-                        await result
-                    return True
-                except Exception as error:
-                    text = f"{type(error).__name__}: {error}"
+                        result = await result
+                except (Exception, asyncio.CancelledError) as error:
+                    # Unless this task is cancelled, the handler has awaited one that is.
+                    if (task := asyncio.current_task()) and task.cancelling():
+                        raise
+                    text = with_stack(error)
                     attempts += 1
                     if attempts >= self._attempts or isinstance(error, PermanentError):
                         break
+                else:
+                    # This ends `process`: it is the program's fault, and no event's.
+                    refuse_unrun("the handler", result)
+                    return True
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._halted.wait(), pause * random.uniform(0.75, 1))
             pause = min(2 * pause, max(self._backoff, BACKOFF_SECONDS_MAX))
@@ -248,24 +279,42 @@ class Processor(Member[Session]):
         warn(f"{origin_of(event)} is a dead letter: {text}")
         return False
 
-    async def _commit_finished(self, committer: Json) -> None:
-        ends = dict(self._positions)
-        for partition, offset in self._unfinished:
-            ends[partition] = min(ends[partition], offset)
-        moved = [(number, end) for number, end in ends.items() if end > self._committed[number]]
-        offsets = [{"topic": self._topic, "partition": at, "offset": end} for at, end in moved]
+    async def _commit_finished(self) -> None:
+        commits = {at: new for at, it in self._progress.items() if (new := it.uncommitted())}
+        offsets = [
+            {"topic": self._topic, "partition": at, "offset": offset}
+            | ({"metadata": metadata} if metadata else {})
+            for at, (offset, metadata) in commits.items()
+        ]
         # A poll commits past what a filter leaves out, so each of these may be behind by itself.
-        for some in [[it] for it in offsets] if self._poll["where"] else [offsets]:
-            try:
-                await self._call(
-                    "POST", f"{self._group}/commit", body=committer | {"offsets": some}
-                )
-            except QuipuError as error:
-                if error.code in SESSION_ENDED:
-                    warn(f"events will be delivered again, since the session ended: {error}")
-                elif error.code != "OFFSET_REGRESSION":
-                    raise
-        self._committed.update(moved)
+        for some in [[it] for it in offsets] if self._poll["where"] or not offsets else [offsets]:
+            await self._commit_offsets(some)
+        for at, commit in commits.items():
+            self._progress[at].committed = commit
+
+    async def _commit_offsets(self, offsets: list[Json]) -> None:
+        try:
+            body = self._committer | {"offsets": offsets}
+            await self._call("POST", f"{self._group}/commit", body=body)
+        except QuipuError as error:
+            plain = [
+                {name: it[name] for name in ("topic", "partition", "offset")} for it in offsets
+            ]
+            if error.code in SESSION_ENDED:
+                warn(f"events will be delivered again, since the session ended: {error}")
+            # An older node knows no metadata, and a full coordinator has no room for it.
+            elif error.code in ("INVALID_ARGUMENT", "GROUP_FULL") and plain != offsets:
+                await self._commit_offsets(plain)
+            elif error.code != "OFFSET_REGRESSION":
+                raise
+
+    async def _metadata(self) -> dict[int, str | None]:
+        """Of each partition's last commit. An older node does not tell it."""
+        try:
+            offsets = (await self._call("GET", f"{self._group}/offsets"))["offsets"]
+        except NotFoundError:
+            return {}
+        return {it["partition"]: it.get("metadata") for it in offsets if it["topic"] == self._topic}
 
     async def _heartbeat(self) -> Json:
         body = self._poll | {"limit": 1, "wait_ms": 0}

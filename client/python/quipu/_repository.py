@@ -1,15 +1,16 @@
 """Loads an aggregate, decides, and appends if it is unchanged. No I/O."""
 
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable
 from copy import deepcopy
-from functools import reduce
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
-from ._calls import Key, append, load
-from ._errors import ConflictError
+from ._callbacks import refuse_unrun
+from ._calls import Key, append, describe_topic, load
+from ._errors import ConflictError, DuplicateIdError
 from ._session import Session, Steps, backoff
-from ._types import Event, NewEvent, State
+from ._types import Event, NewEvent, Placed, State, cloud_event_of
 
 C = TypeVar("C", bound=Session)
 S = TypeVar("S")
@@ -27,7 +28,11 @@ class Aggregates(Generic[C, S]):
     def _load(self, key: Key, known: State[S] | None = None) -> Steps[State[S]]:
         known = known or State(deepcopy(self._initial), 0)
         later = yield from load(self._client, self._topic, key, after=known.version)
-        return State(reduce(self._evolve, later.events, known.state), later.version)
+        state = known.state
+        for event in later.events:
+            state = self._evolve(state, event)
+            refuse_unrun("evolve", state)
+        return State(state, later.version)
 
     def _execute(self, key: Key, decide: Decide[S]) -> Steps[int]:
         deadline = time.monotonic() + self._client._timeout
@@ -35,15 +40,48 @@ class Aggregates(Generic[C, S]):
         while True:
             loaded = yield from self._load(key, loaded)
             version = loaded.version
-            events = list(decide(loaded.state))
+            events = [cloud_event_of(event) for event in decide(loaded.state)]
             if not events:
                 return version
+            yield from self._refuse_an_id_twice(events)
             try:
                 appended = yield from append(
                     self._client, self._topic, events, key=key, expected_version=version
                 )
+                yield from self._check_stored(key, appended.events)
                 return appended.version or version
             except ConflictError:
                 if time.monotonic() >= deadline:
                     raise
             yield next(pauses)
+
+    def _refuse_an_id_twice(self, events: list[dict[str, Any]]) -> Steps[None]:
+        counts = Counter((it.get("source"), it["id"]) for it in events if "id" in it)
+        if twice := [id for (_, id), count in counts.items() if count > 1]:
+            topic = yield from describe_topic(self._client, self._topic)
+            if topic.settings.get("ids") == "unique":
+                raise _only(0, len(events), twice)
+
+    def _check_stored(self, key: Key, placed: list[Placed]) -> Steps[None]:
+        """A topic with `ids=unique` leaves out each event whose id it knows, for whatever key."""
+        duplicates = [it for it in placed if it.duplicate]
+        if not duplicates:
+            return
+        if len(duplicates) == len(placed):
+            # A retry that is too old for its offsets to be known was appended whole.
+            offsets = [it.offset for it in placed if it.offset is not None]
+            stored = yield from load(self._client, self._topic, key)
+            if len({it.offset for it in stored.events}.intersection(offsets)) == len(offsets):
+                return
+        raise _only(len(placed) - len(duplicates), len(placed), [it.id for it in duplicates])
+
+
+def _only(appended: int, count: int, ids: list[str]) -> DuplicateIdError:
+    detail = (
+        f"{appended} of the command's {count} events were appended: "
+        f"another event has the id {ids[0]!r}"
+    )
+    outcome = "unknown" if appended else "definite"
+    return DuplicateIdError(
+        {"code": "DUPLICATE_ID", "detail": detail, "outcome": outcome, "retriable": False}
+    )

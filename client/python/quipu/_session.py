@@ -1,5 +1,6 @@
 """A client's settings, and the retries and failover of its calls. No I/O."""
 
+import inspect
 import json
 import os
 import random
@@ -7,14 +8,14 @@ import time
 import uuid
 import warnings
 from base64 import b64encode
-from collections.abc import Generator, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from decimal import Decimal
 from ssl import SSLContext
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar, get_args
 from urllib.parse import urlencode, urlsplit
 
-from ._errors import QuipuWarning, error_of
+from ._errors import QuipuWarning, UnavailableError, error_of
 
 T = TypeVar("T")
 
@@ -22,6 +23,7 @@ CONNECT_SECONDS = 2.0
 # A node retries for 10 s by itself; a longer silence means that it hangs.
 ATTEMPT_SECONDS = 12.0
 SEQUENCE_MAX = 32767
+OUTAGE_PAUSE_SECONDS = 1.0
 
 
 class Request(NamedTuple):
@@ -133,6 +135,27 @@ class Session:
         finally:
             if sequence < SEQUENCE_MAX:
                 idle.append((key, sequence + 1))
+
+
+def outlasting(call: Callable[[], Steps[T]]) -> Steps[T]:
+    """Repeats a call of a subscription until the cluster is available again."""
+    while True:
+        try:
+            return (yield from call())
+        except UnavailableError as error:
+            warn_of_outage(error)
+        yield OUTAGE_PAUSE_SECONDS
+
+
+def warn_of_outage(error: UnavailableError) -> None:
+    warn(f"waiting for the cluster: {error}")
+
+
+def show_result_type(method: Callable[..., object]) -> None:
+    """Has `help` show what a method returns, and not the steps of the call that it wraps."""
+    signature = inspect.signature(method)
+    result = get_args(signature.return_annotation)[-1]
+    method.__dict__["__signature__"] = signature.replace(return_annotation=result)
 
 
 def backoff(seconds_max: float) -> Iterator[float]:

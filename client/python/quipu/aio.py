@@ -13,7 +13,15 @@ from ._calls import LONG_POLL_SECONDS, Key, ReadOptions
 from ._group import Member
 from ._handlers import ProcessOptions, Processor
 from ._repository import Aggregates, Decide
-from ._session import CONNECT_SECONDS, NoResponse, Request, Response, Session, Steps
+from ._session import (
+    CONNECT_SECONDS,
+    NoResponse,
+    Request,
+    Response,
+    Session,
+    Steps,
+    show_result_type,
+)
 from ._types import Event, State
 
 __all__ = ["Client", "Consumer", "Repository"]
@@ -29,6 +37,7 @@ def _method(
     async def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await self._run(call(self, *args, **kwargs))
 
+    show_result_type(method)
     return method
 
 
@@ -53,7 +62,7 @@ class Client(Session):
         return self._events(topic, options, 0)
 
     def follow(self, topic: str, **options: Unpack[ReadOptions]) -> AsyncIterator[Event]:
-        """Like `read`, but waits for new events."""
+        """Like `read`, but waits for new events, also through an outage."""
         return self._events(topic, options, LONG_POLL_SECONDS)
 
     async def process(
@@ -67,6 +76,8 @@ class Client(Session):
         Events of different keys are handled concurrently, and those of one key in order.
         An event on which `handle` keeps raising becomes a dead letter.
         """
+        if not callable(handle):
+            raise TypeError("a handler is a function")
         await Processor(self, self._run, topic, handle, **options).run()
 
     async def close(self) -> None:
@@ -87,7 +98,7 @@ class Client(Session):
                 yield event
             if not (page.more or wait):
                 return
-            page = await self.page(topic, wait=wait, **(options | {"cursor": page.cursor}))
+            page = await self._run(_calls.page_after(self, topic, page, options, wait))
 
     async def _run(self, steps: Steps[T]) -> T:
         response = None

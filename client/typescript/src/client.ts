@@ -1,5 +1,6 @@
 // The client's calls. `group` has the member of a consumer group, and `handlers` one with retries.
 
+import { checkOptions } from "./arguments.js";
 import { TOPIC_SUFFIX } from "./dead-letters.js";
 import { segment, toBase64, uuid } from "./encoding.js";
 import { QuipuError } from "./errors.js";
@@ -17,7 +18,7 @@ import type {
 import { type Commit, consume, type ConsumeOptions, type Handler } from "./group.js";
 import { type ProcessOptions, Processor } from "./handlers.js";
 import { stringifyJson } from "./json.js";
-import { describeTopic, type Topic } from "./topic.js";
+import { createTopic, describeTopic, type Topic, type TopicOptions } from "./topic.js";
 import { type Call, type ClientOptions, LONG_POLL_MS, Transport } from "./transport.js";
 
 export type Key = string | Uint8Array;
@@ -70,6 +71,7 @@ export class Client {
 
   /** `urls` are nodes or a load balancer. Default: `$QUIPU_URL`, or a local cluster. */
   constructor(urls?: string | string[], options: ClientOptions = {}) {
+    checkOptions("Client", options, "user password token clientId timeoutMs onWarning fetch");
     const { process } = globalThis as { process?: { env?: { QUIPU_URL?: string } } };
     this.#transport = new Transport(
       urls ?? (process?.env?.QUIPU_URL || "http://127.0.0.1:9600"),
@@ -81,18 +83,13 @@ export class Client {
     return this.#transport.timeoutMs;
   }
 
-  /** Creates a topic, unless one of this name exists. */
-  async createTopic(
-    name: string,
-    options: { partitions?: number; settings?: Record<string, string> } = {},
-  ): Promise<void> {
-    try {
-      await this.#transport.call("POST", "/v1/topics", {
-        body: stringifyJson({ name, ...options }),
-      });
-    } catch (error) {
-      if (!(error instanceof QuipuError && error.code === "TOPIC_EXISTS")) throw error;
-    }
+  /**
+   * Creates a topic, unless one of this name exists. Warns if that has other partitions or
+   * settings, and throws if it lacks `ids=unique`.
+   */
+  async createTopic(name: string, options: TopicOptions = {}): Promise<void> {
+    checkOptions("createTopic", options, "partitions replicas settings");
+    await createTopic(this.#transport, name, options);
   }
 
   /** Returns a topic's id and settings, and what it was restored or recovered from. */
@@ -106,9 +103,8 @@ export class Client {
     events: NewEvent | CloudEvent | (NewEvent | CloudEvent)[],
     options: AppendOptions = {},
   ): Promise<Appended> {
-    const { key: eventKey, expectedVersion, ...unknown } = options;
-    // In plain JavaScript, a misspelt option would make the append unconditional.
-    for (const name of Object.keys(unknown)) throw new TypeError(`append has no option ${name}`);
+    checkOptions("append", options, "key expectedVersion");
+    const { key: eventKey, expectedVersion } = options;
     const [path, query] = resource(topic, eventKey);
     const body = stringifyJson([events].flat().map(cloudEventOf));
     const headers = {
@@ -120,7 +116,12 @@ export class Client {
 
   /** Appends all parts or none, once. A consumer's handler gets `commit` with its event. */
   async appendAtomic(parts: Part[], commit?: Commit): Promise<Appended[]> {
-    // The node refuses the fields in `rest` that it does not know.
+    for (const part of parts) {
+      checkOptions("a part", part, "topic events key expectedVersion key_base64 type");
+      // The node takes null for no condition.
+      if (part.expectedVersion === null) throw new TypeError("expectedVersion is a number");
+    }
+    if (commit) checkOptions("a commit", commit, "group commit");
     const json = parts.map(({ events = [], key, expectedVersion, ...rest }) => ({
       ...rest,
       ...(key instanceof Uint8Array ? { key_base64: toBase64(key) } : { key }),
@@ -132,7 +133,9 @@ export class Client {
   }
 
   /** Erases all events that a key has so far. Returns the erasure's id once they are hidden. */
-  async erase(topic: string, key: string | Uint8Array, { now = false } = {}): Promise<number> {
+  async erase(topic: string, key: Key, options: { now?: boolean } = {}): Promise<number> {
+    checkOptions("erase", options, "now");
+    const { now = false } = options;
     const body = stringifyJson({ key_base64: toBase64(key), now });
     const path = `/v1/topics/${segment(topic)}/erasures`;
     return (await this.#transport.call<{ id: number }>("POST", path, { body })).id;
@@ -140,6 +143,7 @@ export class Client {
 
   /** Reads one page. */
   async page<Data>(topic: string, options: PageOptions = {}): Promise<Page<Data>> {
+    checkOptions("a read", options, "where start cursor partitions signal limit waitMs");
     const { start, waitMs, signal, ...rest } = options;
     const call = { query: { ...rest, from: position(start), wait_ms: waitMs }, waitMs, signal };
     const path = `/v1/topics/${segment(topic)}/events`;
@@ -156,7 +160,7 @@ export class Client {
     return this.#events(topic, options, 0);
   }
 
-  /** Like `read`, but waits for new events. */
+  /** Like `read`, but waits for new events, also through an outage. */
   follow<Data>(topic: string, options: ReadOptions = {}): AsyncGenerator<Event<Data>, void> {
     return this.#events(topic, options, LONG_POLL_MS);
   }
@@ -191,8 +195,10 @@ export class Client {
   async load<Data>(
     topic: string,
     key: Key,
-    { after = 0 } = {},
+    options: { after?: number } = {},
   ): Promise<{ events: Event<Data>[]; version: number }> {
+    checkOptions("load", options, "after");
+    const { after = 0 } = options;
     const [path, query] = keyResource(topic, key);
     const events: Event<Data>[] = [];
     for (;;) {
@@ -211,8 +217,10 @@ export class Client {
   async state<S>(
     topic: string,
     key: Key,
-    { at, ...rest }: { at?: Moment; fold?: string } = {},
+    options: { at?: Moment; fold?: string } = {},
   ): Promise<State<S>> {
+    checkOptions("state", options, "at fold");
+    const { at, ...rest } = options;
     const [path, query] = keyResource(topic, key);
     const call = { query: { ...query, ...rest, at: at instanceof Date ? at.toISOString() : at } };
     const { state, version } = await this.#transport.call<State<S>>("GET", `${path}/state`, call);
@@ -233,7 +241,8 @@ export class Client {
     let page = await this.page<Data>(topic, options);
     yield* page.events;
     while (page.more || waitMs) {
-      page = await this.page(topic, { ...options, cursor: page.cursor, waitMs });
+      const next = () => this.page<Data>(topic, { ...options, cursor: page.cursor, waitMs });
+      page = await (waitMs ? this.#transport.outlasting(next) : next());
       yield* page.events;
     }
   }
@@ -252,8 +261,10 @@ export class Client {
     }
   }
 
-  async #search<Data>(path: string, id: string, { topics, ...rest }: SearchOptions) {
-    const query = { ...rest, id, topics: topics?.join(",") || undefined };
+  async #search<Data>(path: string, id: string, options: SearchOptions) {
+    checkOptions("a search", options, "topics limit");
+    const { topics, limit } = options;
+    const query = { limit, id, topics: topics?.join(",") || undefined };
     const { events, truncated } = await this.#transport.call<With<{ truncated: boolean }>>(
       "GET",
       path,

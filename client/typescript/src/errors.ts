@@ -13,7 +13,7 @@ export interface Problem {
 /** A call failed. The client has already retried where that could help. */
 export class QuipuError extends Error {
   override name = "QuipuError";
-  /** A code of docs/errors.md, `NOT_FOUND`, `UNREACHABLE` or `BAD_ANSWER`. */
+  /** A code of docs/errors.md, `NOT_FOUND`, `UNREACHABLE`, `BAD_ANSWER` or `DUPLICATE_ID`. */
   readonly code: string;
   readonly mayHaveHappened: boolean;
 
@@ -31,6 +31,14 @@ export class ConflictError extends QuipuError {
   /** The key's actual version. */
   readonly version = Number(this.problem.version);
   readonly key = this.problem.key ?? "";
+}
+
+/**
+ * A repository's command is no repeat, but `ids=unique` leaves some of its events out.
+ * `mayHaveHappened` says whether the others were appended.
+ */
+export class DuplicateIdError extends QuipuError {
+  override name = "DuplicateIdError";
 }
 
 /** There is no such topic, key, event or group. */

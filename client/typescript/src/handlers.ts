@@ -3,12 +3,14 @@
 // A poll rereads from the commits and releases partitions at once. So a member reads ahead by its
 // own cursor, polls only to keep its session, and ends its work BEFORE a poll that may release.
 
+import { checkOptions, refuseUnrun, withStack } from "./arguments.js";
 import { DeadLetters, originOf, type PageJson, sequenceOf } from "./dead-letters.js";
 import { segment, uuid } from "./encoding.js";
-import { PermanentError, QuipuError } from "./errors.js";
+import { NotFoundError, PermanentError, QuipuError, UnavailableError } from "./errors.js";
 import { type Event, type EventJson, eventOf, position } from "./events.js";
-import { commit, type ConsumeOptions } from "./group.js";
+import { commit, CONSUME_OPTIONS, type ConsumeOptions, leave } from "./group.js";
 import { stringifyJson } from "./json.js";
+import { Progress } from "./progress.js";
 import { describeTopic } from "./topic.js";
 import type { Transport } from "./transport.js";
 
@@ -33,6 +35,10 @@ interface GroupJson {
   }[];
 }
 
+interface OffsetsJson {
+  offsets: { topic: string; partition: number; metadata?: string }[];
+}
+
 interface Committer {
   member_id: string;
   generation: number;
@@ -55,10 +61,9 @@ export class Processor<Data> {
   #failure?: { error: unknown };
   /** The topic was restored or created again since the positions were read. */
   #isReplaced = false;
-  /** The next offset to read, and the sizes of the unfinished events before it. */
-  #positions = new Map<number, number>();
-  #committed = new Map<number, number>();
-  readonly #unfinished = new Map<EventJson, number>();
+  /** The member's partitions, and its id and generation when it got them. */
+  readonly #progress = new Map<number, Progress>();
+  #committer?: Committer;
   readonly #queues = new Map<string, EventJson[]>();
   readonly #tasks = new Set<Promise<void>>();
   /** The calls that wait for one of the `atOnce` places, and those that pause. */
@@ -72,17 +77,10 @@ export class Processor<Data> {
     options: ProcessOptions,
     readonly handle: (event: Event<Data>) => unknown,
   ) {
-    const { atOnce = 16, attempts = 5, backoffMs = 500, afterFailure = "wait", ...rest } = options;
-    const {
-      group,
-      name = uuid(),
-      where,
-      start,
-      sessionTimeoutMs = 30_000,
-      signal,
-      ...unknown
-    } = rest;
-    for (const name of Object.keys(unknown)) throw new TypeError(`process has no option ${name}`);
+    checkOptions("process", options, `${CONSUME_OPTIONS} atOnce attempts backoffMs afterFailure`);
+    const { atOnce = 16, attempts = 5, backoffMs = 500, afterFailure = "wait" } = options;
+    const { group, name = uuid(), where, start, sessionTimeoutMs = 30_000, signal } = options;
+    if (typeof handle !== "function") throw new TypeError("a handler is a function");
     if (!group) throw new TypeError("process needs a group");
     if (!(atOnce >= 1 && attempts >= 1 && ["wait", "continue"].includes(afterFailure))) {
       throw new RangeError("atOnce and attempts start at 1; afterFailure is wait or continue");
@@ -96,50 +94,54 @@ export class Processor<Data> {
   }
 
   async run(): Promise<void> {
+    const { signal } = this.#options;
+    const serve = async () => {
+      this.#failure = undefined;
+      while (!signal?.aborted) await this.#serveAssignment();
+    };
     try {
-      while (!this.#options.signal?.aborted) await this.#serveAssignment();
+      await this.transport.outlasting(serve);
     } finally {
-      await this.transport.call("DELETE", this.#member);
+      await leave(this.transport, this.#member);
     }
   }
 
-  /** Works until the assignment may change. */
+  /** Works until the assignment may change, or the cluster is unavailable. */
   async #serveAssignment(): Promise<void> {
     const { signal, sessionTimeoutMs, inOrder } = this.#options;
-    this.letters.described = await describeTopic(this.transport, this.topic);
-    this.#isReplaced = false;
+    const described = await describeTopic(this.transport, this.topic);
+    // An outage may have prevented the last assignment's commit, which is about one topic only.
+    if (described.id === this.letters.described?.id) await this.#commitFinished();
+    this.#progress.clear();
+    [this.letters.described, this.#isReplaced] = [described, false];
     const committer = await this.#heartbeat();
-    const group = await this.#describe();
+    const [group, metadata] = [await this.#describe(), await this.#metadata()];
     const hasChanged = async () =>
       stringifyJson(await this.#heartbeat()) !== stringifyJson(committer);
     // Only an unchanged generation shows that these partitions are those of `committer`.
     if (await hasChanged()) return;
     const members = membersOf(group);
-    this.#committed = new Map();
-    for (const { topic, partition, committed_offset, member_id } of group.partitions) {
-      const isOwn = topic === this.topic && member_id === committer.member_id;
-      if (isOwn && committed_offset !== null) this.#committed.set(partition, committed_offset);
+    for (const { topic, partition, committed_offset: offset, member_id } of group.partitions) {
+      if (topic !== this.topic || member_id !== committer.member_id || offset === null) continue;
+      const committed = { offset, metadata: metadata.get(partition) };
+      this.#progress.set(partition, new Progress(described.id, committed));
     }
-    [this.#positions, this.#halt] = [new Map(this.#committed), new AbortController()];
-    this.#unfinished.clear();
+    [this.#committer, this.#halt] = [committer, new AbortController()];
     // The earlier owner of a partition may have written dead letters.
     await this.letters.refresh();
-    const halt = () => {
-      this.#halt.abort();
-      this.#pausing.forEach((wake) => wake());
-    };
+    const halt = () => this.#haltNow();
     signal?.addEventListener("abort", halt);
     this.#spawn(this.#read());
     try {
       while (!signal?.aborted) {
         for (const sequence of this.letters.bySequence.keys()) {
           const isDue = this.letters.nextDue(sequence, inOrder) !== undefined;
-          if (isDue && this.#positions.has(parseInt(sequence))) this.#enqueue(sequence, []);
+          if (isDue && this.#progress.has(parseInt(sequence))) this.#enqueue(sequence, []);
         }
         await this.#pause(Math.min(TICK_MS, sessionTimeoutMs / 3));
         if (this.#failure || this.#isReplaced || signal?.aborted) break;
+        await this.#commitFinished();
         if (membersOf(await this.#describe()) !== members) break;
-        await this.#commitFinished(committer);
         if (await hasChanged()) break;
         await this.letters.refresh();
       }
@@ -147,16 +149,25 @@ export class Processor<Data> {
       signal?.removeEventListener("abort", halt);
       halt();
       await Promise.all(this.#tasks);
-      if (!this.#isReplaced) await this.#commitFinished(committer);
+      if (this.#isReplaced) this.#progress.clear();
+      await this.#commitFinished().catch((error: unknown) => {
+        if (!(error instanceof UnavailableError)) throw error;
+        this.transport.warn(`the last handled events are not committed yet: ${error.message}`);
+      });
     }
     if (this.#failure) throw this.#failure.error;
   }
 
+  #haltNow(): void {
+    this.#halt.abort();
+    this.#pausing.forEach((wake) => wake());
+  }
+
   async #read(): Promise<void> {
-    if (!this.#positions.size) return;
+    if (!this.#progress.size) return;
     const { signal } = this.#halt;
     const read = (more: object, waitMs = 0) => {
-      const partitions = [...this.#positions.keys()].join();
+      const partitions = [...this.#progress.keys()].join();
       const query = { partitions, where: this.#options.where, wait_ms: waitMs, ...more };
       const path = `/v1/topics/${segment(this.topic)}/events`;
       return this.transport.call<PageJson>("GET", path, { query, waitMs, signal });
@@ -166,10 +177,12 @@ export class Processor<Data> {
     const { id } = await describeTopic(this.transport, this.topic);
     this.#isReplaced = id !== this.letters.described?.id;
     let cursor = `${topicNumber}`;
-    this.#positions.forEach((offset, partition) => (cursor += `_${partition}.${offset}`));
+    this.#progress.forEach(({ position }, partition) => (cursor += `_${partition}.${position}`));
     while (!signal.aborted && !this.#isReplaced) {
-      const characters = [...this.#unfinished.values()].reduce((sum, size) => sum + size, 0);
-      if (this.#unfinished.size >= UNFINISHED_MAX || characters >= UNFINISHED_CHARACTERS_MAX) {
+      const all = [...this.#progress.values()];
+      const count = all.reduce((sum, it) => sum + it.unfinished.size, 0);
+      const characters = all.reduce((sum, it) => sum + it.characters, 0);
+      if (count >= UNFINISHED_MAX || characters >= UNFINISHED_CHARACTERS_MAX) {
         await this.#pause(20);
         continue;
       }
@@ -177,12 +190,15 @@ export class Processor<Data> {
       this.#isReplaced = parseInt(page.cursor) !== topicNumber;
       if (this.#isReplaced) return;
       for (const event of page.events) {
-        this.#unfinished.set(event, sizeOf(event.data ?? event.data_base64));
-        this.#enqueue(sequenceOf(event), [event]);
+        const [sequence, size] = [sequenceOf(event), sizeOf(event.data ?? event.data_base64)];
+        const isNew = this.#progress.get(event.partition)!.add(event.offset, sequence, size);
+        if (isNew) this.#enqueue(sequence, [event]);
       }
       cursor = page.cursor;
-      const pairs = cursor.split("_").slice(1);
-      this.#positions = new Map(pairs.map((it) => it.split(".").map(Number) as [number, number]));
+      for (const pair of cursor.split("_").slice(1)) {
+        const [partition, offset] = pair.split(".").map(Number) as [number, number];
+        this.#progress.get(partition)!.position = offset;
+      }
     }
   }
 
@@ -194,8 +210,12 @@ export class Processor<Data> {
       try {
         // No await may come between the check for more work and the queue's removal.
         for (let step; !this.#halt.signal.aborted && (step = this.#step(sequence, events));) {
-          (await step).forEach((event) => this.#unfinished.delete(event));
+          for (const it of await step) this.#progress.get(it.partition)!.finish(it.offset);
         }
+      } catch (error) {
+        // The sequence's later events must not overtake the one that is left unfinished.
+        this.#haltNow();
+        throw error;
       } finally {
         this.#queues.delete(sequence);
       }
@@ -237,11 +257,11 @@ export class Processor<Data> {
     const { attempts, backoffMs } = this.#options;
     for (let attempt = 1; ; attempt++) {
       if (this.#freePlaces-- <= 0) await new Promise<void>((wake) => this.#waiting.add(wake));
-      let failure;
+      let success, failure;
       try {
         // A copy, since the handler may change its data.
         if (!this.#halt.signal.aborted)
-          return (await this.handle(eventOf(structuredClone(event))), true);
+          success = { result: await this.handle(eventOf(structuredClone(event))) };
       } catch (error) {
         failure = { error };
       } finally {
@@ -249,9 +269,11 @@ export class Processor<Data> {
         const [wake] = this.#waiting;
         if (wake && this.#waiting.delete(wake)) wake();
       }
+      // A refusal ends `process`: it is the program's fault, and no event's.
+      if (success) return (refuseUnrun(success.result), true);
       if (!failure) throw this.#halt.signal.reason;
       if (attempt >= attempts || failure.error instanceof PermanentError) {
-        const error = String(failure.error)
+        const error = withStack(failure.error)
           .slice(0, 2_000)
           .replace(/\p{Cs}/gu, "?");
         await this.letters.write([
@@ -265,19 +287,27 @@ export class Processor<Data> {
     }
   }
 
-  async #commitFinished(committer: Committer): Promise<void> {
-    const ends = new Map(this.#positions);
-    for (const { partition, offset } of this.#unfinished.keys()) {
-      ends.set(partition, Math.min(offset, ends.get(partition)!));
-    }
-    const offsets = [...ends]
-      .filter(([partition, offset]) => offset > this.#committed.get(partition)!)
-      .map(([partition, offset]) => ({ topic: this.topic, partition, offset }));
+  async #commitFinished(): Promise<void> {
+    const offsets = [...this.#progress].flatMap(([partition, progress]) => {
+      const uncommitted = progress.uncommitted();
+      return uncommitted ? [{ topic: this.topic, partition, ...uncommitted }] : [];
+    });
     // A poll commits past what a filter leaves out, so each of these may be behind by itself.
     for (const some of this.#options.where ? offsets.map((it) => [it]) : [offsets]) {
-      await commit(this.transport, this.#group, { ...committer, offsets: some });
+      await commit(this.transport, this.#group, { ...this.#committer, offsets: some });
     }
-    offsets.forEach(({ partition, offset }) => this.#committed.set(partition, offset));
+    for (const it of offsets) this.#progress.get(it.partition)!.committed = it;
+  }
+
+  /** Of each partition's last commit. An older node does not tell it. */
+  async #metadata(): Promise<Map<number, string | undefined>> {
+    const call = this.transport.call<OffsetsJson>("GET", `${this.#group}/offsets`);
+    const { offsets } = await call.catch((error: unknown) => {
+      if (!(error instanceof NotFoundError)) throw error;
+      return { offsets: [] };
+    });
+    const own = offsets.filter(({ topic }) => topic === this.topic);
+    return new Map(own.map(({ partition, metadata }) => [partition, metadata]));
   }
 
   async #heartbeat(): Promise<Committer> {

@@ -12,6 +12,7 @@ export type {
 export {
   AccessError,
   ConflictError,
+  DuplicateIdError,
   NotFoundError,
   PermanentError,
   QuipuError,

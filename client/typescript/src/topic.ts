@@ -1,6 +1,8 @@
-// A topic's description, and which events it shares with the topics that it was restored from.
+// Creates and describes a topic, and tells which events it shares with those it was restored from.
 
 import { segment } from "./encoding.js";
+import { AccessError, QuipuError } from "./errors.js";
+import { stringifyJson } from "./json.js";
 import type { Transport } from "./transport.js";
 
 export interface Topic {
@@ -28,6 +30,48 @@ interface TopicJson extends Omit<Topic, "id" | "ancestors"> {
   ancestors?: { id: string; as_of_ms: number | null; end_offsets: number[] }[];
 }
 
+export interface TopicOptions {
+  /** Default: 1. */
+  partitions?: number;
+  settings?: Record<string, string>;
+}
+
+const UNITS = new Map([
+  ...Object.entries({ ms: 1, s: 1_000, m: 60_000, h: 3_600_000, d: 86_400_000 }),
+  ...Object.entries({ KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 }),
+]);
+
+export async function createTopic(transport: Transport, name: string, options: TopicOptions) {
+  let problem;
+  try {
+    await transport.call("POST", "/v1/topics", { body: stringifyJson({ name, ...options }) });
+    return;
+  } catch (error) {
+    if (!(error instanceof QuipuError && error.code === "TOPIC_EXISTS")) throw error;
+    problem = error.problem;
+  }
+  const { settings, ...counts } = options;
+  const wanted = Object.entries({ ...settings, ...counts }).filter(([, value]) => value);
+  if (!wanted.length) return;
+  const existing = await describeTopic(transport, name).catch((error: unknown) => {
+    if (!(error instanceof AccessError)) throw error;
+    transport.warn(`topic ${name} exists, perhaps with other settings: ${error.message}`);
+  });
+  if (!existing) return;
+  const { partitions, replicas } = existing;
+  const actual = new Map(Object.entries({ ...existing.settings, partitions, replicas }));
+  // The description lacks the settings that need a permission.
+  const differences = wanted
+    .filter(([name, value]) => actual.has(name) && normal(actual.get(name)!) !== normal(value))
+    .map(([name, value]) => `${name}=${actual.get(name)} instead of ${value}`);
+  const detail = `topic ${name} exists with ${differences.join(", ")}`;
+  // Without unique ids, each repeat of an append would be stored again.
+  if (settings?.ids === "unique" && existing.settings.ids !== "unique") {
+    throw new QuipuError({ ...problem, detail });
+  }
+  if (differences.length) transport.warn(detail);
+}
+
 export async function describeTopic(transport: Transport, name: string): Promise<Topic> {
   const json = await transport.call<TopicJson>("GET", `/v1/topics/${segment(name)}`);
   const ancestors = (json.ancestors ?? []).map((it) => ({
@@ -42,4 +86,13 @@ export async function describeTopic(transport: Transport, name: string): Promise
 export function firstTopicId(topic: Topic, partition: number, offset: number): string | null {
   const having = topic.ancestors.filter((it) => offset < (it.endOffsets[partition] ?? 0));
   return having.at(-1)?.id ?? topic.id;
+}
+
+/** A setting's value without its unit, or with its items sorted. */
+function normal(value: string | number): string {
+  const [, digits, unit = ""] = /^(\d+)([a-z]+)$/i.exec(`${value}`) ?? [];
+  const factor = UNITS.get(unit);
+  if (factor) return `${Number(digits) * factor}`;
+  const items = `${value}`.split(",").map((item) => item.trim());
+  return items.sort().join();
 }

@@ -1,7 +1,7 @@
 // Sends calls with `fetch`, and retries them on the next node.
 
 import { toBase64 } from "./encoding.js";
-import { errorOf, type Problem } from "./errors.js";
+import { errorOf, type Problem, UnavailableError } from "./errors.js";
 import { parseJson } from "./json.js";
 
 export interface ClientOptions {
@@ -31,6 +31,7 @@ export interface Call {
 export const LONG_POLL_MS = 5_000;
 /** A node retries for 10 s by itself; a longer silence means that it hangs. */
 const ATTEMPT_MS = 12_000;
+const OUTAGE_PAUSE_MS = 1_000;
 
 export class Transport {
   readonly timeoutMs: number;
@@ -77,6 +78,19 @@ export class Transport {
       }
       this.#node = (node + 1) % this.#urls.length;
       await backOff(attempt, 1_000);
+    }
+  }
+
+  /** Repeats the work of a subscription until the cluster is available, or `signal` aborts. */
+  async outlasting<T>(work: () => Promise<T>, signal?: AbortSignal): Promise<T> {
+    for (;;) {
+      try {
+        return await work();
+      } catch (error) {
+        if (!(error instanceof UnavailableError) || signal?.aborted) throw error;
+        this.warn(`waiting for the cluster: ${error.message}`);
+      }
+      await new Promise((wake) => setTimeout(wake, OUTAGE_PAUSE_MS));
     }
   }
 

@@ -2,7 +2,8 @@
 // client/scenes/drivers.py describes the calls.
 
 import { createInterface } from "node:readline";
-import { Client, type Event, parseJson, QuipuError, Repository, stringifyJson } from "quipu-client";
+import type { Event, NewEvent } from "quipu-client";
+import { Client, parseJson, QuipuError, Repository, stringifyJson } from "quipu-client";
 
 const warnings: string[] = [];
 const client = new Client(process.argv[2], {
@@ -47,6 +48,10 @@ const calls = {
       if (handled.push(event) >= count) stop.abort();
     });
     return handled;
+  },
+  execute(topic: string, key: string, events: NewEvent[]) {
+    const count = (count: number) => count + 1;
+    return new Repository(client, topic, () => 0, count).execute(key, () => events);
   },
   increment(topic: string, key: string) {
     const counters = new Repository<number, number>(

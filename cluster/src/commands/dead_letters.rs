@@ -130,7 +130,8 @@ fn list(global: &GlobalArgs, letters: &[DeadLetter]) -> anyhow::Result<()> {
     let [origin, key, status, error] = ["origin", "key", "status", "error"].map(Column::Text);
     let short = |text: String| String::from_iter(text.chars().take(CELL_CHARS_MAX));
     let rows = letters.iter().map(|it| {
-        let error = short(text(Some(it.error.as_bytes()).filter(|error| !error.is_empty())));
+        // The lines after the first have the stack, which `show` prints.
+        let error = short(text(it.error.lines().next().map(str::as_bytes)));
         let key = short(text(it.record.key.as_deref()));
         let origin = cell(Some(&it.origin()));
         vec![origin, key, it.status.name().to_owned(), it.attempts.to_string(), error]

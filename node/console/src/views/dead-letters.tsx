@@ -69,7 +69,7 @@ function Letters({ group }: { group: string }) {
     Key: ({ event }) => event.key ?? event.key_base64,
     Status: ({ status }) => STATUS[status],
     "Attempts#": ({ attempts }) => count(attempts),
-    Error: ({ error }) => error || null,
+    Error: ({ error }) => (error ? <div class="value">{error}</div> : null),
     Event: ({ event }) => <Json value={event} />,
     " ": (letter) => (
       <div class="row">
