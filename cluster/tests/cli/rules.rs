@@ -314,3 +314,80 @@ fn a_runner_waits_while_its_nodes_run_on_empty_directories() {
     until(|| values() == "before,after,");
     assert_eq!([&mut earlier, &mut later].map(|it| it.0.try_wait().unwrap()), [None, None]);
 }
+
+#[test]
+fn an_output_that_its_topic_refuses_goes_to_the_errors_and_the_others_arrive_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    fs::write(&file, "name = 'r'\n[rules.copy]\nfrom = 'in'\nto = 'out'").unwrap();
+    let strict =
+        "--set ids=unique --set event.id.path=.id --set message.timestamp.before.max.ms=60000000";
+    for topic in ["in", &format!("out {strict}")] {
+        local.succeed(&words(&format!("topic create {topic} -p 1")), "");
+    }
+    let now = quipu_client::Clock::system().now_ms();
+    let lines = [
+        json!({"k": "first", "id": "1", "at": now}),
+        json!({"k": "old", "id": "2", "at": "2013-01-05 10:00:00+00"}),
+        json!({"k": "no-id", "at": now}),
+        json!({"k": "last", "id": "3", "at": now}),
+    ];
+    let append = words("append in --key-path .k --time-path .at");
+    local.succeed(&append, lines.map(|line| line.to_string()).join("\n"));
+    let _runner = start(&local, &file);
+    let keys = |topic| local.succeed(&["read", topic, "-f", "%k,"], "");
+    until(|| keys("out").contains("last"));
+    assert_eq!([keys("out"), keys("r.rejected")], ["first,last,", "old,no-id,"]);
+}
+
+#[test]
+fn a_runner_refuses_a_topic_of_the_user_that_is_named_like_its_own() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    let rule = "[rules.once]\nfrom = 'in'\nto = 'out'\nonce_per = '1h'\n";
+    let alike = "-p 12 --set cleanup.policy=compact --set keys=indexed";
+    for topic in ["in", "out", "c.rejected", "d.state -p 6"] {
+        local.succeed(&words(&format!("topic create {topic}")), "");
+    }
+    for topic in ["a.tasks", "b.state", "e.tasks", "e.state"] {
+        local.succeed(&words(&format!("topic create {topic} {alike}")), "");
+    }
+    for topic in ["in", "a.tasks", "b.state"] {
+        local.succeed(&["append", topic, "--key", "order-1"], "{}");
+    }
+    let topics = local.succeed(&words("topic ls"), "").lines().count();
+    for topic in ["a.tasks", "b.state", "c.rejected", "d.state"] {
+        fs::write(&file, format!("name = '{}'\n{rule}", &topic[..1])).unwrap();
+        let error = local.fail(&["run", file.to_str().unwrap()], "");
+        assert!(error.contains(&format!("topic {topic}, which is not theirs")), "{error}");
+    }
+    assert_eq!(local.succeed(&words("topic ls"), "").lines().count(), topics);
+
+    // Those of `e` are empty and fit, and this file names `c.rejected`.
+    let own = "late = 'c.rejected'\nerrors = 'c.rejected'";
+    for (count, text) in
+        [(1, format!("name = 'e'\n{rule}")), (2, format!("name = 'c'\n{rule}{own}"))]
+    {
+        fs::write(&file, text).unwrap();
+        let _runner = start(&local, &file);
+        until(|| local.succeed(&words("read out"), "").lines().count() == count);
+    }
+}
+
+#[test]
+fn a_rule_goes_on_when_the_group_of_the_rule_before_it_is_gone() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    let rules = "name = 'r'\n[rules.route]\nfrom = 'in'\nto = 'between'\n\
+                 [rules.once]\nfrom = 'between'\nto = 'out'\nonce_per = '1h'";
+    fs::write(&file, rules).unwrap();
+    for topic in ["in -p 2", "between -p 1", "out -p 1"] {
+        local.succeed(&words(&format!("topic create {topic}")), "");
+    }
+    let _runner = start(&local, &file);
+    for key in ["a", "b", "c"] {
+        local.succeed(&["append", "in", "-p", "0", "--key", key], "1");
+        until(|| local.succeed(&words("read out -f %k"), "").ends_with(key));
+        local.succeed(&words("group rm r.route --yes"), "");
+    }
+}

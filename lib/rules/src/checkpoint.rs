@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use quipu_client::{
-    AtomicAppend, Client, Code, ErrorCode, GroupError, Lineage, ProduceRecord, ReadKeyOptions,
+    AppendError, AtomicAppend, Client, Code, ErrorCode, GroupError, Lineage, ProduceRecord,
+    ReadKeyOptions,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -70,6 +71,10 @@ impl Checkpoint {
         self.offsets.extend(ends.map(|(id, end)| (offset_key(id, partition), offset.min(end))));
     }
 
+    pub(crate) fn offset(&self, topic_id: &str, partition: u32) -> Option<u64> {
+        self.offsets.get(&offset_key(topic_id, partition)).copied()
+    }
+
     /// `committed` is the offset of the rule's group.
     pub(crate) fn resume(
         &self,
@@ -79,7 +84,7 @@ impl Checkpoint {
     ) -> Resume {
         let stored = lineage
             .ends(partition)
-            .find_map(|(id, end)| Some((id, *self.offsets.get(&offset_key(id, partition))?, end)));
+            .find_map(|(id, end)| Some((id, self.offset(id, partition)?, end)));
         match (stored, committed) {
             (Some((id, offset, end)), _) if id != lineage.topic_id => {
                 Resume::Restored { offset: offset.min(end), lost_count: offset.saturating_sub(end) }
@@ -117,7 +122,7 @@ impl Versioned {
         client: &Client,
         value: &(impl Serialize + Sync),
         rest: AtomicAppend,
-    ) -> Result<(), RunError> {
+    ) -> Result<(), AppendError> {
         let record = ProduceRecord::keyed(&self.topic, self.key.clone(), json_bytes(value));
         let append = rest.record(record).expect(&self.topic, self.key.clone(), self.version);
         client.append_atomic(append).await?;

@@ -28,6 +28,8 @@ pub enum RunError {
     },
     #[error("topic {topic} has a record at offset {offset} that no runner of this release wrote")]
     Foreign { topic: String, offset: u64 },
+    #[error("the runners need the name of topic {topic}, which is not theirs: {cause}")]
+    Taken { topic: String, cause: String },
     #[error("this file gives rule {rule} other tasks, so the earlier runners must stop first")]
     EarlierRunners { rule: String },
     #[error("topic {topic} was restored or created again")]
@@ -45,6 +47,17 @@ impl RunError {
                 | RunError::Replaced { .. }
         )
     }
+}
+
+/// Whether an append has failed because of what one of its records has.
+pub(crate) fn is_refusal(error: &AppendError) -> bool {
+    use ErrorCode::{BatchCorrupt, BatchTooLarge, InvalidArgument, KeysNotIndexed};
+    let is_of_record = matches!(
+        error.code(),
+        Code::InvalidInput
+            | Code::Server(InvalidArgument | BatchTooLarge | BatchCorrupt | KeysNotIndexed)
+    );
+    is_of_record && error.outcome() == Outcome::Definite
 }
 
 fn may_pass(code: Code, outcome: Outcome, retriable: bool) -> bool {

@@ -125,6 +125,7 @@ impl<'a> Table<'a> {
             filter,
             by: by.unwrap_or(By::Key),
             lateness_ms: lateness_ms.unwrap_or(LATENESS_MS_DEFAULT),
+            rejects_to_default: !matches!(kind, Kind::Webhook(_)) && late.and(errors).is_none(),
             kind,
             output: Output { to, event_type, key, data },
             late_topic: topic(late),

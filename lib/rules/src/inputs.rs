@@ -56,6 +56,8 @@ struct Partition {
     /// The last round that read it to its end, and when that began.
     ended_in: u64,
     ended_ms: i64,
+    /// Since when its fetches stop short of its end, at the same offset.
+    held_since: Option<Instant>,
 }
 
 struct Round<'a> {
@@ -86,6 +88,7 @@ impl Inputs {
             queue: Queue::default(),
             ended_in: 0,
             ended_ms: i64::MIN,
+            held_since: None,
         };
         let partitions = starts.into_iter().map(partition).collect();
         Inputs { client, partitions, order, round: 0, has_fetched: true, missed_count: 0 }
@@ -142,6 +145,13 @@ impl Inputs {
         self.partitions.iter().any(|it| it.ended_in < self.round)
     }
 
+    /// Returns where an open transaction has held a partition back for at least this time.
+    pub(crate) fn held_for(&self, time: Duration) -> Option<String> {
+        let is_held = |it: &&Partition| it.held_since.is_some_and(|since| since.elapsed() >= time);
+        let Partition { topic, number, next_offset, .. } = self.partitions.iter().find(is_held)?;
+        Some(format!("{topic}/{number}:{next_offset}"))
+    }
+
     /// Whether all events from before the last round have been taken.
     pub(crate) fn is_at_end(&self) -> bool {
         self.partitions.iter().all(|it| it.queue.is_empty() && it.ended_in == self.round)
@@ -189,6 +199,8 @@ impl Partition {
         let (next_offset, end_offset) = (fetched.next_offset, fetched.high_watermark);
         let mut fetch =
             Fetch::new(client, (&self.topic, self.number), fetched, round.number).await?;
+        let is_held = next_offset == self.next_offset && next_offset < end_offset;
+        self.held_since = is_held.then(|| self.held_since.unwrap_or(began_at));
         self.next_offset = next_offset;
         if let Order::ByTime { lateness_ms, .. } = order {
             let times = fetch.read_times(now_ms);

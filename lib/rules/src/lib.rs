@@ -5,8 +5,9 @@
 //! - `file` reads a file of rules into the types of `rule`.
 //! - `engine` applies one rule to events and to time. It does no I/O.
 //! - `task` runs an engine on some partitions, which `inputs` merges, and commits its results with
-//!   a `checkpoint`. `webhook` runs the rules that call a service.
+//!   a `checkpoint`. It waits for the rules `upstream`. `webhook` runs those that call a service.
 //! - `runner` shares the tasks with the other runners, by the `topics` that it has described.
+//!   `own_topics` creates those with their checkpoints, states and rejected events.
 //!   `successor` finds their cluster again after a restore or a recovery.
 //! - `dry_run` plays rules without a cluster, and `flow` draws them.
 
@@ -18,12 +19,14 @@ mod error;
 mod file;
 mod flow;
 mod inputs;
+mod own_topics;
 mod queue;
 mod rule;
 mod runner;
 mod successor;
 mod task;
 mod topics;
+mod upstream;
 mod webhook;
 
 pub use dry_run::{DryRun, History};

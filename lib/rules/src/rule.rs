@@ -32,6 +32,8 @@ pub(crate) struct Rule {
     pub(crate) output: Output,
     pub(crate) late_topic: String,
     pub(crate) error_topic: String,
+    /// One of those two is `NAME.rejected` because the file names none.
+    pub(crate) rejects_to_default: bool,
     /// Its outputs reach a rule with a state, which needs them in the order of their times.
     pub(crate) feeds_state: bool,
 }

@@ -20,6 +20,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep, timeout};
 use crate::checkpoint::{Registration, Versioned};
 use crate::error::RunError;
 use crate::flow::{self, Flow};
+use crate::own_topics;
 use crate::rule::{Kind, Rule, Rules};
 use crate::task::Task;
 use crate::topics::{Topics, slot};
@@ -31,6 +32,8 @@ const DESCRIBE_WITHIN: Duration = Duration::from_secs(2);
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
 /// Each rule warns at most once in this time.
 const WARN_EVERY: Duration = Duration::from_secs(10);
+/// A rule that waits for longer says what for.
+pub(crate) const WAIT_SILENT_MAX: Duration = Duration::from_secs(10);
 
 /// Settings of one runner.
 #[derive(Clone)]
@@ -164,7 +167,7 @@ impl Running {
             let numbers = 0..context.topics.task_count(rule);
             count += numbers.len();
             for number in
-                numbers.filter(|it| slots.iter().any(|own| own.partition == slot(rule, *it)))
+                numbers.filter(|it| slots.iter().any(|own| own.partition == slot(&rule.name, *it)))
             {
                 let start =
                     || self.failures.spawn(keep_running(context.clone(), rule.clone(), number));
@@ -181,8 +184,9 @@ impl Running {
 
 /// Runs a task, and starts it again after each failure that may pass.
 async fn keep_running(context: Arc<Context>, rule: Arc<Rule>, number: u32) -> RunError {
+    let mut suspect_count = 0;
     loop {
-        let Err(error) = Box::pin(Task::run(&context, &rule, number)).await;
+        let Err(error) = Box::pin(Task::run(&context, &rule, number, &mut suspect_count)).await;
         if !error.may_pass() {
             return of_rule(&rule, error);
         }
@@ -257,7 +261,8 @@ async fn register(
         let known = Registration::of(client, rules, rule, clock.now_ms()).await?;
         started_ms.insert(rule.name.clone(), known.started_ms);
     }
-    let flow = serde_json::to_value(Flow::of(rules)).expect("its keys are text");
+    let mut flow = serde_json::to_value(Flow::of(rules)).expect("its keys are text");
+    flow[own_topics::LISTED] = own_topics::claimed(rules).into();
     let (mut key, stored) = Versioned::read(client, rules.tasks_topic(), flow::KEY.into()).await?;
     if stored.as_ref() != Some(&flow) {
         key.write(client, &flow, AtomicAppend::new()).await?;

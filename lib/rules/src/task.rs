@@ -10,20 +10,21 @@ use std::time::Duration;
 
 use quipu_batch::{Header, names};
 use quipu_client::{
-    AtomicAppend, FetchOptions, GroupError, GroupOffset, Position, ProduceRecord, TopicPartition,
+    AppendError, AtomicAppend, FetchOptions, GroupOffset, Position, ProduceRecord, TopicPartition,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::checkpoint::{Checkpoint, Resume, Versioned, task_key};
 use crate::engine::Engine;
 use crate::engine::output::{Input, size_bytes};
 use crate::engine::store::{Entry, NEVER};
-use crate::error::RunError;
+use crate::error::{RunError, is_refusal};
 use crate::inputs::{Inputs, LIVE_MS_MAX, Order};
 use crate::rule::Rule;
-use crate::runner::Context;
+use crate::runner::{Context, WAIT_SILENT_MAX};
 use crate::topics::slot;
+use crate::upstream::{catch_up, group_offsets, offset_in};
 
 /// The shortest time between two commits, unless a transaction is full. A task that is behind
 /// catches up sooner with fewer commits.
@@ -31,13 +32,14 @@ const COMMIT_EVERY: Duration = Duration::from_millis(100);
 const COMMIT_BEHIND_EVERY: Duration = Duration::from_millis(500);
 /// How long a round waits for events. It waits for all partitions, so this bounds the latency.
 const IDLE_WAIT: Duration = Duration::from_millis(250);
-const UPSTREAM_POLL: Duration = Duration::from_millis(50);
 const STATE_BYTES_FULL: usize = 4 << 20;
 /// An atomic append has at most 64 partitions. Two are the task's own, a step may add two, and
 /// records without a key one.
 const PARTITIONS_FULL: usize = 59;
+/// After a refused output, this many are committed one by one, since others may be like it.
+const SUSPECTS_AFTER_REFUSAL: usize = 20;
 /// The header of a state's record with the time of its timer.
-const DUE: &str = "due";
+pub(crate) const DUE: &str = "due";
 
 pub(crate) struct Task<'a> {
     context: &'a Context,
@@ -52,6 +54,8 @@ pub(crate) struct Task<'a> {
     outputs: Outputs,
     /// Its outputs can go to more partitions than a transaction may have.
     is_wide: bool,
+    /// How many more outputs get a transaction each, to find the one that a topic has refused.
+    suspect_count: &'a mut usize,
 }
 
 /// The outputs of the next transaction.
@@ -63,13 +67,14 @@ struct Outputs {
 }
 
 impl Task<'_> {
-    /// Runs the task until it fails.
+    /// Runs the task until it fails. The next run needs the `suspect_count` that this one leaves.
     pub(crate) async fn run(
         context: &Context,
         rule: &Arc<Rule>,
         number: u32,
+        suspect_count: &mut usize,
     ) -> Result<Infallible, RunError> {
-        let (mut task, mut inputs) = Task::claim(context, rule, number).await?;
+        let (mut task, mut inputs) = Task::claim(context, rule, number, suspect_count).await?;
         let upstream = if rule.is_merged() { context.rules.upstream(rule) } else { Vec::new() };
         // When the last event was fetched, when it was appended if that is known, and when the task
         // was last at the end of its partitions.
@@ -78,7 +83,7 @@ impl Task<'_> {
             let began_ms = context.now_ms();
             for other in &upstream {
                 task.commit(&inputs).await?;
-                catch_up(context, other).await?;
+                catch_up(context, rule, other).await?;
             }
             let until_commit = task.until_commit(&inputs).min(IDLE_WAIT);
             let wait = if task.has_changes(&inputs) { until_commit } else { IDLE_WAIT };
@@ -89,6 +94,10 @@ impl Task<'_> {
             if let missed @ 1.. = std::mem::take(&mut inputs.missed_count) {
                 task.engine.progress.counts.missed += missed;
                 context.warn(rule, &format!("{missed} offsets were deleted before it read them"));
+            }
+            if let Some(position) = inputs.held_for(WAIT_SILENT_MAX) {
+                let advice = "see `quipu transaction ls`";
+                context.warn(rule, &format!("it waits for a transaction at {position}; {advice}"));
             }
             task.apply_all(&mut inputs).await?;
             if inputs.is_at_end() {
@@ -119,6 +128,7 @@ impl Task<'_> {
         context: &'a Context,
         rule: &Arc<Rule>,
         number: u32,
+        suspect_count: &'a mut usize,
     ) -> Result<(Task<'a>, Inputs), RunError> {
         let Context { client, rules, topics, .. } = context;
         let (topic, key) = (rules.tasks_topic(), task_key(rule, number));
@@ -170,12 +180,19 @@ impl Task<'_> {
             Box::pin(client.groups().reset(&rule.group, ahead)).await?;
         }
         let engine = Engine::new(rule.clone(), checkpoint.progress, topics.limits(rule), id_seed);
-        let (slot, committed_at, outputs) =
-            (slot(rule, number), Instant::now(), Outputs::default());
         let counts = rule.outputs().into_iter().map(|it| topics.get(it).partition_count as usize);
-        let is_wide = counts.sum::<usize>() > PARTITIONS_FULL;
-        let mut task =
-            Task { context, key, slot, fence, engine, committed, committed_at, outputs, is_wide };
+        let mut task = Task {
+            context,
+            key,
+            slot: slot(&rule.name, number),
+            fence,
+            engine,
+            committed,
+            committed_at: Instant::now(),
+            outputs: Outputs::default(),
+            is_wide: counts.sum::<usize>() > PARTITIONS_FULL,
+            suspect_count,
+        };
         if checkpoint.keys > 0 {
             task.restore().await?;
             let (found, had) = (task.engine.store.len(), checkpoint.keys);
@@ -229,8 +246,13 @@ impl Task<'_> {
 
     /// Takes the engine's outputs, and commits if the transaction is full.
     async fn collect(&mut self, inputs: &Inputs) -> Result<(), RunError> {
-        let client = &self.context.client;
-        for record in self.engine.outputs.drain(..) {
+        let Context { client, topics, .. } = self.context;
+        let mut emitted = std::mem::take(&mut self.engine.outputs);
+        for mut record in emitted.drain(..) {
+            let (topic, now_ms) = (topics.get(&record.topic), self.context.now_ms());
+            if let Some(refusal) = record.timestamp_ms.and_then(|ms| topic.refusal_of(ms, now_ms)) {
+                self.engine.divert(&mut record, refusal);
+            }
             if self.is_wide {
                 // A topic with unique ids places a record without a key by its id.
                 let id = record.headers.iter().find(|it| it.name == names::ID);
@@ -241,7 +263,9 @@ impl Task<'_> {
             self.outputs.bytes += size_bytes(&record);
             self.outputs.records.push(record);
         }
-        let is_full = self.outputs.bytes >= self.engine.limits.record_bytes_max / 2
+        self.engine.outputs = emitted;
+        let is_full = (*self.suspect_count > 0 && !self.outputs.records.is_empty())
+            || self.outputs.bytes >= self.engine.limits.record_bytes_max / 2
             || self.outputs.partitions.len() >= PARTITIONS_FULL
             || self.engine.store.changed_bytes() >= STATE_BYTES_FULL;
         if is_full { Box::pin(self.commit(inputs)).await } else { Ok(()) }
@@ -270,17 +294,15 @@ impl Task<'_> {
     }
 
     async fn write(&mut self, inputs: &Inputs) -> Result<(), RunError> {
-        let Context { client, rules, topics, .. } = self.context;
         let (rule, positions, moved) =
             (self.engine.rule.clone(), inputs.positions(), self.moved(inputs));
-        let outputs = std::mem::take(&mut self.outputs).records;
-        let mut append = outputs.into_iter().fold(AtomicAppend::new(), AtomicAppend::record);
         #[cfg(quipu_zoo)]
         if is_planted("rule-outputs-first") {
+            let outputs = std::mem::take(&mut self.outputs).records;
             // An append of nothing is refused.
-            drop(client.append_atomic(std::mem::take(&mut append)).await);
+            drop(self.context.client.append_atomic(with(outputs, AtomicAppend::new())).await);
         }
-        let (topic, mut changes) = (rules.state_topic(), Vec::new());
+        let (topic, mut changes) = (self.context.rules.state_topic(), Vec::new());
         self.engine.store.take_changes(|key, entry| {
             #[cfg(quipu_zoo)]
             if entry.is_none() && is_planted("rule-state-stays") {
@@ -296,54 +318,72 @@ impl Task<'_> {
                 timestamp_ms: None,
             });
         });
-        append = changes.into_iter().fold(append, AtomicAppend::record);
+        let mut rest = with(changes, AtomicAppend::new());
         if !moved.is_empty() {
-            append = append.commit(&rule.group, None, moved);
+            rest = rest.commit(&rule.group, None, moved);
         }
-        let mut checkpoint = Checkpoint {
-            progress: self.engine.progress.clone(),
-            keys: self.engine.store.len(),
-            ..Checkpoint::default()
-        };
-        for it in &positions {
-            checkpoint.set_offset(&topics.get(&it.topic).lineage, it.partition, it.offset);
-        }
-        self.fence.write(client, &checkpoint, append).await?;
+        self.append_outputs(&positions, rest).await?;
         (self.committed, self.committed_at) = (positions, Instant::now());
         if let Some(error) = self.engine.last_error.take() {
             self.context.warn(&rule, &format!("an event went to {}: {error}", rule.error_topic));
         }
         Ok(())
     }
-}
 
-/// Waits until another rule has committed all that its topics have now.
-async fn catch_up(context: &Context, rule: &Rule) -> Result<(), RunError> {
-    let partitions = context.topics.inputs(rule);
-    let ends = partitions.iter().map(|TopicPartition { topic, partition }| async move {
-        let ends = context.client.list_offsets(topic, *partition, Position::Latest).await?;
-        Ok::<_, RunError>((topic, *partition, ends.high_watermark))
-    });
-    let ends = futures::future::try_join_all(Vec::from_iter(ends)).await?;
-    loop {
-        let committed = group_offsets(context, rule, &partitions).await?;
-        if ends.iter().all(|(topic, at, end)| offset_in(&committed, topic, *at) >= Some(*end)) {
-            return Ok(());
+    /// A refusal does not say which record it is about. So the task starts again with one output in
+    /// each transaction, and diverts the one that is refused then.
+    async fn append_outputs(
+        &mut self,
+        positions: &[GroupOffset],
+        rest: AtomicAppend,
+    ) -> Result<(), RunError> {
+        let mut outputs = std::mem::take(&mut self.outputs).records;
+        let count = outputs.len();
+        *self.suspect_count = self.suspect_count.saturating_sub(count);
+        let [output] = &mut outputs[..] else {
+            return match self.append(positions, with(outputs, rest)).await {
+                Err(error) if count > 0 && is_refusal(&error) => {
+                    *self.suspect_count = count;
+                    Err(RunError::Cluster { source: error.into(), may_pass: true })
+                }
+                appended => Ok(appended?),
+            };
+        };
+        for is_diverted in [false, true] {
+            match self.append(positions, rest.clone().record(output.clone())).await {
+                Err(error) if is_refusal(&error) && is_diverted => {
+                    self.engine.strip(output, self.context.now_ms().cast_unsigned());
+                }
+                Err(error) if is_refusal(&error) => self.engine.divert(output, &error.to_string()),
+                appended => return Ok(appended?),
+            }
+            *self.suspect_count = SUSPECTS_AFTER_REFUSAL.max(*self.suspect_count);
         }
-        sleep(UPSTREAM_POLL).await;
+        // Nothing of the event is left, so another refusal is not about it.
+        Ok(self.append(positions, with(outputs, rest)).await?)
+    }
+
+    /// Appends the checkpoint together with `rest`.
+    async fn append(
+        &mut self,
+        positions: &[GroupOffset],
+        rest: AtomicAppend,
+    ) -> Result<(), AppendError> {
+        let Context { client, topics, .. } = self.context;
+        let mut checkpoint = Checkpoint {
+            progress: self.engine.progress.clone(),
+            keys: self.engine.store.len(),
+            ..Checkpoint::default()
+        };
+        for it in positions {
+            checkpoint.set_offset(&topics.get(&it.topic).lineage, it.partition, it.offset);
+        }
+        self.fence.write(client, &checkpoint, rest).await
     }
 }
 
-async fn group_offsets(
-    context: &Context,
-    rule: &Rule,
-    partitions: &[TopicPartition],
-) -> Result<Vec<GroupOffset>, GroupError> {
-    Box::pin(context.client.groups().fetch(&rule.group, partitions)).await
-}
-
-fn offset_in(offsets: &[GroupOffset], topic: &str, partition: u32) -> Option<u64> {
-    offsets.iter().find(|it| it.partition == partition && it.topic == topic).map(|it| it.offset)
+fn with(records: Vec<ProduceRecord>, append: AtomicAppend) -> AtomicAppend {
+    records.into_iter().fold(append, AtomicAppend::record)
 }
 
 #[cfg(quipu_zoo)]

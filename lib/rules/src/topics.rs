@@ -1,16 +1,17 @@
-//! Creates the runners' own topics, describes those of the rules, and divides rules into tasks.
+//! Describes the topics of the rules, and divides rules into tasks.
 
 use std::collections::BTreeMap;
 
-use quipu_client::{AdminError, Client, Code, ErrorCode, Lineage, NewTopic, Topic, TopicPartition};
+use quipu_client::{AdminError, Client, Code, ErrorCode, Lineage, Topic, TopicPartition};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::engine::Limits;
 use crate::error::RunError;
+use crate::own_topics;
 use crate::rule::{Kind, Rule, Rules};
 
 /// The partitions of `NAME.tasks` and `NAME.state`, and so the most runners that get work.
-const SLOTS: u32 = 12;
+pub(crate) const SLOTS: u32 = 12;
 /// Between the slots of a rule's consecutive tasks. It has no divisor in common with `SLOTS`, and
 /// spreads the tasks whether a member gets consecutive partitions or alternate ones.
 const SLOT_STRIDE: u32 = 5;
@@ -25,22 +26,17 @@ pub(crate) struct Described {
     pub(crate) partition_count: u32,
     batch_bytes_max: usize,
     is_compacted: bool,
+    /// How far a record's timestamp may lie before and after its append.
+    before_ms_max: i64,
+    after_ms_max: i64,
 }
 
 impl Topics {
     /// Checks the rules' topics BEFORE it creates any.
     pub(crate) async fn prepare(client: &Client, rules: &Rules) -> Result<Topics, RunError> {
-        let own = [rules.rejected_topic(), rules.tasks_topic(), rules.state_topic()];
-        Topics::describe_all(client, rules, |topic| topic != own[0]).await?;
-        let [rejected, tasks, state] = own;
-        let (compacted, large) = (("cleanup.policy", "compact"), ("max.batch.bytes", "33554432"));
-        if rules.writes(&rejected) || rules.inputs().contains(&*rejected) {
-            create(client, rejected, 1, &[large]).await?;
-        }
-        if rules.rules.iter().any(|rule| rule.has_state()) {
-            create(client, state, SLOTS, &[compacted, large]).await?;
-        }
-        create(client, tasks, SLOTS, &[compacted, ("keys", "indexed")]).await?;
+        let rejected = rules.rejected_topic();
+        Topics::describe_all(client, rules, |topic| topic != rejected).await?;
+        Box::pin(own_topics::prepare(client, rules)).await?;
         Topics::describe(client, rules).await
     }
 
@@ -125,10 +121,31 @@ impl Topics {
     }
 }
 
+impl Described {
+    /// Returns why the topic would refuse a record with this timestamp.
+    pub(crate) fn refusal_of(&self, timestamp_ms: i64, now_ms: i64) -> Option<&'static str> {
+        match timestamp_ms.saturating_sub(now_ms) {
+            // This stands for no timestamp.
+            _ if timestamp_ms == -1 => None,
+            ahead_ms if ahead_ms > self.after_ms_max => {
+                Some("its timestamp is later than message.timestamp.after.max.ms allows")
+            }
+            ahead_ms if ahead_ms.saturating_neg() > self.before_ms_max => {
+                Some("its timestamp is earlier than message.timestamp.before.max.ms allows")
+            }
+            _ => None,
+        }
+    }
+}
+
 impl From<(Topic, Lineage)> for Described {
     fn from((topic, lineage): (Topic, Lineage)) -> Described {
         let setting = |name| topic.configs.get(name).map_or("", String::as_str);
+        let is_stamped = setting("message.timestamp.type") == "LogAppendTime";
+        let limit = |name| setting(name).parse().ok().filter(|_| !is_stamped).unwrap_or(i64::MAX);
         Described {
+            before_ms_max: limit("message.timestamp.before.max.ms"),
+            after_ms_max: limit("message.timestamp.after.max.ms"),
             partition_count: topic.partitions.len().try_into().unwrap_or(u32::MAX),
             batch_bytes_max: setting("max.batch.bytes").parse().unwrap_or(1 << 20),
             is_compacted: setting("cleanup.policy").contains("compact"),
@@ -138,26 +155,7 @@ impl From<(Topic, Lineage)> for Described {
 }
 
 /// The partition of `NAME.tasks` whose owner runs the task, and of `NAME.state` that has its state.
-pub(crate) fn slot(rule: &Rule, number: u32) -> u32 {
-    let first = xxh3_64(rule.name.as_bytes()) % u64::from(SLOTS);
+pub(crate) fn slot(rule: &str, number: u32) -> u32 {
+    let first = xxh3_64(rule.as_bytes()) % u64::from(SLOTS);
     (u32::try_from(first).expect("it is a remainder") + number % SLOTS * SLOT_STRIDE) % SLOTS
-}
-
-async fn create(
-    client: &Client,
-    name: String,
-    partitions: u32,
-    settings: &[(&str, &str)],
-) -> Result<(), AdminError> {
-    // A runner needs no permission to create a topic that an operator has made for it.
-    match client.admin().describe_topic(&name).await {
-        Err(AdminError::UnknownTopic { .. }) => {}
-        described => return described.map(drop),
-    }
-    let configs = settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let topic = NewTopic { configs: configs.collect(), ..NewTopic::new(name, partitions) };
-    match client.admin().create_topic(topic).await {
-        Ok(_) | Err(AdminError::TopicExists { .. }) => Ok(()),
-        Err(error) => Err(error),
-    }
 }

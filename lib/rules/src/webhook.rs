@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use base64::engine::general_purpose::{STANDARD as BASE64, STANDARD_NO_PAD};
 use parking_lot::Mutex;
 use quipu_client::{ConsumedRecord, GroupConfig, HandlerError, Position, ResetPolicy};
 use quipu_query::cloudevents::line_of_record;
@@ -33,12 +33,14 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
 /// Standard Webhooks asks for 24 bytes; shorter keys of other schemes work from this size on.
 const SECRET_BYTES_MIN: usize = 16;
+const SECRETS_MAX: usize = 4;
 /// How much of an answer is read, and quoted in an error.
 const ANSWER_BYTES_MAX: usize = 200;
 
 pub(crate) struct Caller {
     http: reqwest::Client,
-    key: hmac::Key,
+    /// Each signs every call.
+    keys: Vec<hmac::Key>,
     gate: Mutex<Gate>,
 }
 
@@ -76,16 +78,8 @@ impl Caller {
             let value = read(variable)?.trim().parse();
             headers.insert(AUTHORIZATION, value.map_err(|_| format!("{variable} is no header"))?);
         }
-        let (variable, secret) = (&webhook.secret_variable, read(&webhook.secret_variable)?);
-        let key = match secret.trim().strip_prefix("whsec_") {
-            Some(encoded) => {
-                BASE64.decode(encoded).map_err(|_| format!("{variable} is not base64"))?
-            }
-            None => secret.trim().into(),
-        };
-        if key.len() < SECRET_BYTES_MIN {
-            return Err(format!("{variable} has less than {SECRET_BYTES_MIN} bytes"));
-        }
+        let variable = &webhook.secret_variable;
+        let keys = keys_of(&read(variable)?).map_err(|cause| format!("{variable} {cause}"))?;
         // This fails only if the process has chosen already.
         #[allow(deprecated, reason = "all cryptography is ring's")]
         drop(rustls::crypto::ring::default_provider().install_default());
@@ -96,8 +90,11 @@ impl Caller {
             .user_agent(concat!("quipu/", env!("CARGO_PKG_VERSION")));
         // A machine without certificates can still call plain HTTP.
         let http = if webhook.url.scheme() == "http" { http.tls_certs_only([]) } else { http };
-        let (http, key) = (http.build().map_err(text)?, hmac::Key::new(hmac::HMAC_SHA256, &key));
-        Ok(Caller { http, key, gate: Mutex::new(Gate::new(Instant::now())) })
+        Ok(Caller {
+            http: http.build().map_err(text)?,
+            keys,
+            gate: Mutex::new(Gate::new(Instant::now())),
+        })
     }
 
     pub(crate) async fn run(
@@ -178,7 +175,7 @@ impl Caller {
         let request = self.http.post(webhook.url.clone());
         let request = request
             .header(CONTENT_TYPE, "application/cloudevents+json; charset=utf-8")
-            .header("webhook-signature", signature(&self.key, &id, now_s, &body))
+            .header("webhook-signature", signatures(&self.keys, &id, now_s, &body))
             .header("webhook-id", id)
             .header("webhook-timestamp", now_s);
         let unanswered = |error: reqwest::Error| {
@@ -266,9 +263,9 @@ impl Gate {
 }
 
 impl Failure {
-    /// The service is down or overloaded, whatever the event.
+    /// The service is down, overloaded or gone, whatever the event.
     fn is_outage(&self) -> bool {
-        self.status.is_none_or(|status| [429, 502, 503, 504].contains(&status.as_u16()))
+        self.status.is_none_or(|status| [410, 429, 502, 503, 504].contains(&status.as_u16()))
     }
 
     /// The service works, and will never take this event.
@@ -306,8 +303,33 @@ fn pause_of(text: &str, now_s: i64) -> Option<Duration> {
     text.parse().ok().or_else(|| (until()? - now_s).try_into().ok()).map(Duration::from_secs)
 }
 
-fn signature(key: &hmac::Key, id: &str, now_s: i64, body: &str) -> String {
-    format!("v1,{}", BASE64.encode(hmac::sign(key, format!("{id}.{now_s}.{body}").as_bytes())))
+/// Reads one secret, or during a change several with `whsec_`. Without that prefix the libraries of
+/// Standard Webhooks decode base64 too, and other receivers take the text, so both keys sign.
+fn keys_of(secrets: &str) -> Result<Vec<hmac::Key>, String> {
+    let secrets = secrets.trim();
+    let decode = |text: &str| STANDARD_NO_PAD.decode(text.trim_end_matches('=')).ok();
+    let key = |bytes: &[u8]| hmac::Key::new(hmac::HMAC_SHA256, bytes);
+    let checked = |bytes: &[u8]| match bytes.len() {
+        SECRET_BYTES_MIN.. => Ok(key(bytes)),
+        _ => Err(format!("has less than {SECRET_BYTES_MIN} bytes")),
+    };
+    if !secrets.starts_with("whsec_") {
+        let decoded = decode(secrets).map(|bytes| key(&bytes));
+        return Ok([checked(secrets.as_bytes())?].into_iter().chain(decoded).collect());
+    }
+    if secrets.split_whitespace().count() > SECRETS_MAX {
+        return Err(format!("has more than {SECRETS_MAX} secrets"));
+    }
+    let prefixed = |secret: &str| {
+        checked(&secret.strip_prefix("whsec_").and_then(decode).ok_or("is not whsec_ and base64")?)
+    };
+    secrets.split_whitespace().map(prefixed).collect()
+}
+
+fn signatures(keys: &[hmac::Key], id: &str, now_s: i64, body: &str) -> String {
+    let signed = format!("{id}.{now_s}.{body}");
+    let signature = |key| format!("v1,{}", BASE64.encode(hmac::sign(key, signed.as_bytes())));
+    Vec::from_iter(keys.iter().map(signature)).join(" ")
 }
 
 /// The innermost cause, which says the most and has no URL with a secret.
@@ -365,6 +387,22 @@ mod tests {
             assert!(!gate.note(now, 6, true, None));
             assert_eq!(fail_all(&mut gate, now), [false; 6]);
         });
+    }
+
+    #[test]
+    fn a_call_is_signed_with_each_reading_of_each_secret() {
+        let signed = |secrets: &str| signatures(&keys_of(secrets).unwrap(), "msg_1", 7, "{}");
+        let (old, new) = ("whsec_MDEyMzQ1Njc4OWFiY2RlZg==", "whsec_ZmVkY2JhOTg3NjU0MzIxMA==");
+        assert_eq!(signed(old), "v1,zdAZLlA8Hhjlr+Rc1GYFLPYzhwIHyuE3GUNlWLGLHPg=");
+        assert_eq!(signed(&format!("{old} {new}\n")), format!("{} {}", signed(old), signed(new)));
+        let bare = signed("MDEyMzQ1Njc4OWFiY2RlZg==");
+        let (as_text, decoded) = bare.split_once(' ').unwrap();
+        assert_eq!(as_text, signed("whsec_TURFeU16UTFOamM0T1dGaVkyUmxaZz09"));
+        assert_eq!(decoded, signed(old));
+        assert!(!signed("any words, as before").contains(' '));
+        for wrong in ["short", "whsec_AAAA", "whsec_!", &format!("{old} words")] {
+            assert!(keys_of(wrong).is_err(), "{wrong}");
+        }
     }
 
     #[test]

@@ -4,10 +4,11 @@
 //! and copied to the rule's topic for late events or errors.
 //!
 //! `kinds` has what each kind of rule does with its state, which is in `store`. `output` builds
-//! the events that they emit.
+//! the events that they emit, and `refused` diverts one that its topic does not take.
 
 mod kinds;
 pub(crate) mod output;
+mod refused;
 pub(crate) mod store;
 #[cfg(test)]
 mod tests;
