@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use jiff::tz::TimeZone;
 use quipu_batch::Header;
 use quipu_event::Path;
 use quipu_query::cloudevents::is_reserved_header;
@@ -25,9 +26,8 @@ pub(crate) struct AppendArgs {
     /// Format of the input [default: lines, or array if the first line only opens one]
     #[arg(short, long, value_name = "FORM")]
     pub(crate) input: Option<InputArg>,
-    /// With -i csv: the character between cells, if it is not to be detected; \t is a tab
-    #[arg(long, value_name = "CHARACTER")]
-    pub(crate) separator: Option<Delimiter>,
+    #[command(flatten)]
+    pub(crate) csv: Box<CsvArgs>,
     /// The same as -i cloudevents
     #[arg(long, conflicts_with = "input")]
     pub(crate) cloudevents: bool,
@@ -57,6 +57,8 @@ pub(crate) struct AppendArgs {
     /// since 1970
     #[arg(long, value_name = "PATH")]
     pub(crate) time_path: Option<Path>,
+    #[command(flatten)]
+    pub(crate) time: Box<TimePathArgs>,
     /// Store null instead of an empty value
     #[arg(short = 'Z', long)]
     pub(crate) empty_as_null: bool,
@@ -90,6 +92,36 @@ pub(crate) struct AppendArgs {
     pub(crate) in_flight: u16,
     #[command(flatten)]
     pub(crate) atomic: Box<super::AtomicArgs>,
+}
+
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(crate) struct CsvArgs {
+    /// With -i csv: the character between cells, if it is not to be detected; \t is a tab
+    #[arg(long, value_name = "CHARACTER")]
+    pub(crate) separator: Option<Delimiter>,
+    /// With -i csv: the line of the header, if it is not to be detected; those above are left out
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) header_line: Option<u64>,
+    /// With -i csv: whether quotes enclose cells [default: on, but a doubtful quote is refused]
+    #[arg(long, value_name = "WHETHER")]
+    pub(crate) quoting: Option<Quoting>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Quoting {
+    On,
+    Off,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TimePathArgs {
+    /// Zone of the times at --time-path that have none, such as UTC, Europe/Berlin or +01:00
+    #[arg(long, value_name = "ZONE", requires = "time_path", allow_hyphen_values = true,
+        value_parser = values::time_zone)]
+    pub(crate) time_zone: Option<TimeZone>,
+    /// Format of the times at --time-path, such as '%d/%m/%Y %H:%M', or `epoch` for numbers
+    #[arg(long, value_name = "FORMAT", requires = "time_path")]
+    pub(crate) time_format: Option<String>,
 }
 
 /// What an input holds.
@@ -173,7 +205,11 @@ impl AppendArgs {
         if form == InputArg::Json && (has_key || self.time_path.is_some()) {
             return Err("with -i json each record has its own key and time");
         }
-        if self.separator.as_ref().is_some_and(|one| form != InputArg::Csv || one.0.len() > 1) {
+        let CsvArgs { separator, header_line, quoting } = &*self.csv;
+        if form != InputArg::Csv && (header_line.is_some() || quoting.is_some()) {
+            return Err("--header-line and --quoting go with -i csv");
+        }
+        if separator.as_ref().is_some_and(|one| form != InputArg::Csv || one.0.len() > 1) {
             return Err("--separator goes with -i csv, and is one ASCII character");
         }
         if self.repartition && form != InputArg::Json {

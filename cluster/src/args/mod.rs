@@ -31,7 +31,7 @@ pub(crate) use access::{
     AclCommand, CertificateArgs, ContextCommand, LoginArgs, QuotaCommand, RuleArgs, TokenCommand,
     UserCommand,
 };
-pub(crate) use append::{AppendArgs, CompressionArg, InputArg};
+pub(crate) use append::{AppendArgs, CompressionArg, CsvArgs, InputArg, Quoting, TimePathArgs};
 pub(crate) use backup::{BackupCommand, RestoreArgs};
 pub(crate) use bench::{
     AggregatesBenchArgs, AppendBenchArgs, BatchArgs, BenchCommand, ConditionalBenchArgs,

@@ -26,6 +26,8 @@ pub(crate) struct RulesArgs {
     /// Path of the time in each event of --input [default: a CloudEvent's time]
     #[arg(long, value_name = "PATH", requires = "input")]
     pub(crate) time_path: Option<Path>,
+    #[command(flatten)]
+    pub(crate) time: Box<super::TimePathArgs>,
     /// Draw topics and rules with rates and lag, and end; with -o json, print all their counts
     #[arg(long, conflicts_with = "dry_run")]
     pub(crate) mermaid: bool,

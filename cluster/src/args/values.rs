@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use jiff::SignedDuration;
+use jiff::fmt::temporal::DateTimeParser;
+use jiff::tz::TimeZone;
 
 /// A setting as `NAME=VALUE`. An empty value restores the default.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +67,13 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
         text.parse::<SignedDuration>().ok().and_then(|signed| Duration::try_from(signed).ok());
     let time = time.filter(|time| *time >= Duration::from_millis(1));
     time.ok_or_else(|| "expected a time, for example 500ms, 5s or 2m".to_owned())
+}
+
+pub(super) fn time_zone(text: &str) -> Result<TimeZone, String> {
+    // An offset needs no database of zones.
+    let text = if text.eq_ignore_ascii_case("UTC") { "+00" } else { text };
+    let zone = DateTimeParser::new().parse_time_zone(text);
+    zone.map_err(|_| "expected UTC, an offset such as +01:00, or a zone such as Asia/Tokyo".into())
 }
 
 /// Parses a delivery timeout: a duration, or `unlimited` for [`Duration::MAX`].

@@ -10,7 +10,7 @@ use quipu_query::json::JsonFields;
 use tokio::io::{AsyncBufRead, BufReader};
 
 use super::json_values::JsonValues;
-use super::record::time_at;
+use super::times::time_at;
 use super::{JSON_BYTES_MAX, printed, scalar_at};
 use crate::args::RulesArgs;
 
@@ -87,7 +87,7 @@ impl<'a> EventFile<'a> {
             record.key = Some(scalar_at(path, text, "key")?.into());
         }
         if let Some(path) = &self.args.time_path {
-            record.timestamp_ms = Some(time_at(path, text)?);
+            record.timestamp_ms = Some(time_at(path, text, &self.args.time)?);
         }
         Ok(record)
     }

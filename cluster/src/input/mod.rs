@@ -2,6 +2,7 @@
 //!
 //! - `source`: encodings; `lines`, `json_values`, `csv`: record boundaries;
 //! - `record`: extracts key, headers, time and value; `printed`: parses `read -o json` output;
+//! - `times`: reads the time at a path;
 //! - `placement`: restores the partition of such an exported record;
 //! - `events`: the files of `quipu run --dry-run`.
 //!
@@ -16,6 +17,7 @@ mod printed;
 mod record;
 mod source;
 pub(crate) mod text_file;
+mod times;
 
 use std::fmt;
 
@@ -104,8 +106,7 @@ impl<R: AsyncBufRead + Unpin> Input<R> {
             InputArg::Raw => InputKind::Bytes,
             InputArg::Lines if !has_path => InputKind::Text,
             InputArg::Csv => {
-                let separator = args.separator.as_ref().map(|separator| separator.0[0]);
-                return Input::Csv(CsvRows::new(input, separator, RECORD_BYTES_MAX));
+                return Input::Csv(CsvRows::new(input, args.csv.clone(), RECORD_BYTES_MAX));
             }
             InputArg::Lines | InputArg::Array | InputArg::Json | InputArg::Cloudevents => {
                 return Input::Json(JsonValues::new(input, JSON_BYTES_MAX));
@@ -136,6 +137,14 @@ impl<R: AsyncBufRead + Unpin> Input<R> {
                     note(
                         "each line becomes a record; -i array appends indented JSON objects whole",
                     );
+                }
+                let is_no_data = |first: &Item| {
+                    ["```", "//", "/*", "# "]
+                        .iter()
+                        .any(|it| first.bytes.starts_with(it.as_bytes()))
+                };
+                if first.as_ref().is_some_and(is_no_data) {
+                    note("each line becomes a record, also line 1, a comment or a fence");
                 }
                 let Some(start) = first.as_ref().filter(|first| begins_array(&first.bytes)) else {
                     *self = Input::Lines { lines, skips_blank: false };

@@ -3,11 +3,12 @@
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
 use quipu_client::AppendRecord;
-use quipu_event::{Path, time_ms};
+use quipu_event::Path;
 use quipu_query::cloudevents::{EventRecord, record_of_line};
 use quipu_query::json_error;
 use serde::de::IgnoredAny;
 
+use super::times::time_at;
 use super::{Parsed, printed};
 use crate::args::{AppendArgs, InputArg};
 
@@ -36,7 +37,7 @@ pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parse
         record.key = Some(Bytes::from(scalar_at(path, text, "key")?));
     }
     if let Some(path) = &args.time_path {
-        record.timestamp_ms = Some(time_at(path, text)?);
+        record.timestamp_ms = Some(time_at(path, text, &args.time)?);
     }
     for name in &args.dropped_headers {
         record.headers.retain(|header| !header.name.eq_ignore_ascii_case(name.as_bytes()));
@@ -46,16 +47,6 @@ pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parse
     let path = path.filter(|path| path.find(text).is_some() || check_json(text).is_err());
     let topic = path.map(|path| scalar_at(path, text, "topic")).transpose()?;
     Ok(Parsed { record, partition, topic })
-}
-
-pub(super) fn time_at(path: &Path, json: &[u8]) -> anyhow::Result<i64> {
-    let time = scalar_at(path, json, "time")?;
-    time_ms(&time).with_context(|| {
-        format!(
-            "`{time}` is no time; expected 2013-01-05T10:00:00Z, or seconds, milliseconds or \
-             microseconds since 1970, with at least 9 digits"
-        )
-    })
 }
 
 fn plain(text: &Bytes, args: &AppendArgs) -> anyhow::Result<AppendRecord> {

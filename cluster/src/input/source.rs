@@ -149,8 +149,10 @@ impl<R: AsyncBufRead + Unpin> Source<R> {
 /// Detects the encoding from `head`. Requests more bytes only while `head` has no line feed.
 fn detect(head: &[u8], is_end: bool, kind: InputKind) -> Detection {
     if let Some((_, unpack)) = COMPRESSED.iter().find(|(magic, _)| head.starts_with(magic)) {
+        let sheet =
+            if head.starts_with(b"PK") { ". Save a spreadsheet as CSV instead" } else { "" };
         return Detection::Rejected(format!(
-            "the input is compressed; `{unpack} FILE | quipu append …` appends what is in it"
+            "the input is compressed; `{unpack} FILE | quipu append …` appends what is in it{sheet}"
         ));
     }
     if BOMS_UTF_32.iter().any(|mark| head.starts_with(mark)) {

@@ -17,6 +17,9 @@ pub(crate) const PAID: &str = "@paid";
 /// Matches text against the precompiled pattern with a given index.
 pub(crate) const MATCHES: &str = "@matches";
 
+/// Rewrites a time as databases write it to RFC 3339, for `timestamp`. Other values stay.
+pub(crate) const RFC_3339: &str = "@rfc3339";
+
 type Operation = fn(Value, Value) -> ResolveResult;
 
 /// Arithmetic that mixes integers and doubles. CEL rejects that, but JSON has one number type: an
@@ -52,6 +55,7 @@ pub(crate) fn context(patterns: Vec<Regex>) -> Context<'static, 'static> {
         Ok(pattern.is_match(&text).into())
     };
     context.add_function(MATCHES, matches).expect(UNIQUE);
+    context.add_function(RFC_3339, as_rfc3339).expect(UNIQUE);
     for (_, name, operation) in ARITHMETIC {
         let function = move |left: Value, right: Value| -> ResolveResult {
             pay(weight(&left) + weight(&right))?;
@@ -60,6 +64,12 @@ pub(crate) fn context(patterns: Vec<Regex>) -> Context<'static, 'static> {
         context.add_function(name, function).expect(UNIQUE);
     }
     context
+}
+
+fn as_rfc3339(value: Value) -> ResolveResult {
+    let Value::String(text) = &value else { return Ok(value) };
+    pay(steps_for(text.len()))?;
+    Ok(quipu_event::as_rfc3339(text).map_or(value, Value::from))
 }
 
 /// Returns the length of a pattern with its repetitions expanded, which is the worst-case cost of a

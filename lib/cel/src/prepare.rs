@@ -9,7 +9,7 @@ use cel::IdedExpr;
 use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, LiteralValue, operators};
 use regex::{Regex, RegexBuilder};
 
-use crate::functions::{ARITHMETIC, MATCHES, PAID, STANDARD, TYPES, context};
+use crate::functions::{ARITHMETIC, MATCHES, PAID, RFC_3339, STANDARD, TYPES, context};
 use crate::guard::{contained, steps_for};
 use crate::input::{Input, NAMES};
 
@@ -123,6 +123,10 @@ impl Preparation {
             *pattern = number(self.patterns.len());
             self.patterns.push(compiled);
             call.func_name = MATCHES.to_owned();
+        } else if let ("timestamp", [time]) = (name, &mut call.args[..]) {
+            let rewrite =
+                CallExpr { func_name: RFC_3339.to_owned(), target: None, args: vec![take(time)] };
+            time.expr = Expr::Call(rewrite);
         } else if !is_operator && !lists(STANDARD, name) {
             return Err(format!("there is no function `{name}` with these arguments"));
         } else if let (true, [zone]) = (name.starts_with("get"), &call.args[..]) {

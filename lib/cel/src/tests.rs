@@ -34,6 +34,7 @@ fn a_filter_sees_every_part_of_an_event() {
         r#"key in ["ann", "bob"] && partition == 2 && offset >= 7 && subject == null"#,
         r#"headers["x-region"] == "eu" && "x-region" in headers && size(headers) == 2"#,
         r#"time == timestamp("2013-01-01T10:17:00Z") && time.getHours("Europe/Berlin") == 11"#,
+        r#"time == timestamp("2013-01-01 11:17:00+01") && timestamp(time) == time"#,
         r#"time + duration("1h") > timestamp("2013-01-01T11:00:00Z")"#,
         r#"data.to.city == "Köln" && data["to"].city.matches("(?i)^k\\w+$")"#,
         "data.amount * data.rate == 60 && data.amount % 7 == 1 && data.rate < 1",

@@ -26,4 +26,4 @@ pub use mapping::{Attribute, Mapping};
 pub use path::{Path, PathError};
 pub use schemas::{ENCODED_BYTES_MAX, Encoded, Schemas};
 pub use structured::{event_format, is_json_type};
-pub use time::{rfc3339, rfc3339_ms, time_ms};
+pub use time::{as_rfc3339, rfc3339, rfc3339_ms, time_ms};

@@ -1,23 +1,19 @@
-//! Parses the times of events: RFC 3339, or a number since 1970 in any usual unit.
+//! Parses the times of events: RFC 3339, what databases write with a zone, or a number since 1970.
 //!
 //! RFC 3339 is the grammar of section 5.6 and the variants in its notes: lower-case `t` and `z`,
 //! and a space for `T`. A leap second counts as the following second.
 
 use chrono::{DateTime, NaiveDate};
 
-/// Returns milliseconds since 1970, or `None` if `text` is neither RFC 3339 nor a plausible number.
+/// Returns milliseconds since 1970, or `None` if `text` is neither a date and time with a zone nor
+/// a plausible number.
 ///
 /// A number's digits show its unit: 9 or 10 are seconds, up to 14 milliseconds, up to 17
 /// microseconds, and up to 19 nanoseconds. Each unit so covers at least the years 1974 to 2286.
 /// Smaller numbers, such as `20240301`, are refused.
 #[must_use]
 pub fn time_ms(text: &str) -> Option<i64> {
-    // Jackson and `strftime` write an offset without its colon: `+0100`.
-    let with_colon = || {
-        let (start, minutes) = text.split_at_checked(text.len().checked_sub(2)?)?;
-        rfc3339_ms(&format!("{start}:{minutes}"))
-    };
-    rfc3339_ms(text).or_else(|| number_ms(text)).or_else(with_colon)
+    rfc3339_ms(text).or_else(|| number_ms(text)).or_else(|| rfc3339_ms(&as_rfc3339(text)?))
 }
 
 /// Returns milliseconds since 1970, or `None` if `text` is not RFC 3339.
@@ -49,6 +45,30 @@ pub fn rfc3339_ms(text: &str) -> Option<i64> {
 #[must_use]
 pub fn rfc3339(ms: i64) -> String {
     format!("{:?}", DateTime::from_timestamp_millis(ms).unwrap_or_default())
+}
+
+/// Rewrites the zones of databases and libraries: `+01`, `+0100`, ` +01:00`, ` UTC`, ` +0100 CET`
+/// and `+01:00[Europe/Berlin]`. The seconds may be missing. It does not check the result.
+#[must_use]
+pub fn as_rfc3339(text: &str) -> Option<String> {
+    let (to_minute, rest) = text.split_at_checked(16)?;
+    let (seconds, zone) = rest.split_at(rest.find(|c| !matches!(c, '0'..='9' | ':' | '.'))?);
+    let seconds = if seconds.is_empty() { ":00" } else { seconds };
+    let zone = zone.strip_prefix(' ').unwrap_or(zone);
+    let (offset, name) = zone.split_at(zone.find([' ', '[']).unwrap_or(zone.len()));
+    let offset = match offset.len() {
+        _ if ["UTC", "GMT"].contains(&offset) => "Z".to_owned(),
+        3 => format!("{offset}:00"),
+        5 => format!("{}:{}", offset.get(..3)?, offset.get(3..)?),
+        _ => offset.to_owned(),
+    };
+    let only_names_zone = match name.as_bytes() {
+        [] | [b'[', .., b']'] => true,
+        // `BC` and `PM` would change the time.
+        [b' ', letters @ ..] => letters.len() > 2 && letters.iter().all(u8::is_ascii_uppercase),
+        _ => false,
+    };
+    only_names_zone.then(|| format!("{to_minute}{seconds}{offset}"))
 }
 
 fn number_ms(text: &str) -> Option<i64> {
@@ -126,9 +146,23 @@ mod tests {
     }
 
     #[test]
-    fn the_offset_of_an_events_time_needs_no_colon() {
+    fn an_events_time_may_have_its_zone_as_databases_write_it() {
         assert_eq!(time_ms("1970-01-01T01:30:00.007+0130"), Some(7));
-        assert_eq!(time_ms("1970-01-01T01:30:00"), None);
+        for rest in [
+            "10:00:00+00",
+            "07:00:00-03",
+            "15:30:00.0000000 +05:30",
+            "02:00:00.000 -0800",
+            "10:00:00.000 Z",
+            "10:00:00 UTC",
+            "11:00:00 +0100 CET",
+            "11:00+01:00[Europe/Berlin]",
+        ] {
+            assert_eq!(time_ms(&format!("2013-01-05 {rest}")), Some(1_357_380_000_000), "{rest}");
+        }
+        for zone in ["", " CST", " PM", "+00 BC", " 01:00", " UTC +01:00", "[Europe/Berlin]"] {
+            assert_eq!(time_ms(&format!("2013-01-05 10:00:00{zone}")), None, "{zone}");
+        }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! - `state` has a key's state, history and diff; `folded` applies one event to a state.
 //! - `trace` orders events by their causes, and `summary` is what these show of an event.
-//! - `position` parses positions in a partition and moments in a key's history.
+//! - `position` parses positions in a partition and moments in a key's history, with `time`.
 //! - `cloudevents` converts CloudEvents in JSON, with `json` and `json_error`.
 
 pub mod cloudevents;
@@ -12,4 +12,5 @@ pub mod json_error;
 pub mod position;
 pub mod state;
 pub mod summary;
+pub mod time;
 pub mod trace;

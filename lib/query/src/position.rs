@@ -5,10 +5,11 @@
 
 use std::fmt;
 
-use jiff::civil;
 use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Timestamp};
 use quipu_client::{Moment, Offsets, Position as Lookup};
+
+use crate::time::{Written, is_number, readings};
 
 /// The position syntax, for help texts and errors.
 pub const GRAMMAR: &str = "earliest, latest, an offset (17), -5 for 5 records before the \
@@ -129,10 +130,6 @@ pub fn parse_moment_in_time(text: &str, now: Timestamp) -> Result<Moment, Positi
     }
 }
 
-fn is_number(text: &str) -> bool {
-    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
-}
-
 fn parse_number(text: &str) -> Result<u64, PositionError> {
     text.parse().map_err(|_| PositionError(format!("`{text}` is larger than any offset")))
 }
@@ -140,13 +137,16 @@ fn parse_number(text: &str) -> Result<u64, PositionError> {
 /// Parses a time. One without a zone is UTC, so that a script means the same on every machine.
 fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, PositionError> {
     let invalid = |why: String| PositionError(format!("`{text}` is not a time: {why}"));
+    let dates = || Vec::from_iter(readings(text).iter().map(|it| it.time.to_string()));
+    let one_of = |ways: &[String]| invalid(format!("write it as {}", ways.join(" or as ")));
     if is_number(text) {
         let ms: i64 = text.parse().map_err(|_| invalid("too large".to_owned()))?;
         if ms < EPOCH_MS_MIN {
             let why = "milliseconds since 1970 have at least 11 digits, a date is 2013-01-05";
             return Err(invalid(why.to_owned()));
         }
-        return Timestamp::from_millisecond(ms).map_err(|error| invalid(error.to_string()));
+        let time = Timestamp::from_millisecond(ms).map_err(|error| invalid(error.to_string()))?;
+        return dates().pop().map_or(Ok(time), |date| Err(one_of(&[date, time.to_string()])));
     }
     if text == "now" {
         return Ok(now);
@@ -157,14 +157,16 @@ fn parse_time(text: &str, now: Timestamp) -> Result<Timestamp, PositionError> {
         })?;
         return now.checked_add(ago).map_err(|error| invalid(error.to_string()));
     }
-    if let Ok(time) = text.parse::<Timestamp>() {
-        return Ok(time);
-    }
-    if let Ok(date_time) = text.parse::<civil::DateTime>() {
-        let zoned = date_time.to_zoned(TimeZone::UTC);
-        return zoned.map(|z| z.timestamp()).map_err(|error| invalid(error.to_string()));
-    }
-    Err(invalid("expected 2013-01-05T10:00:00Z, 2013-01-05, now, -1h or milliseconds".to_owned()))
+    let time = match (Written::parse(text), &dates()[..]) {
+        (Some(Written::Exact(ms)), _) => Timestamp::from_millisecond(ms),
+        (Some(Written::Local(local)), _) => TimeZone::UTC.to_timestamp(local),
+        (None, []) => {
+            let expected = "expected 2013-01-05T10:00:00Z, 2013-01-05, now, -1h or milliseconds";
+            return Err(invalid(expected.to_owned()));
+        }
+        (None, dates) => return Err(one_of(dates)),
+    };
+    time.map_err(|error| invalid(error.to_string()))
 }
 
 #[cfg(test)]
@@ -200,6 +202,22 @@ mod tests {
         assert_eq!(parse("@-1h"), at("2026-11-21T11:00:00Z"));
         assert_eq!(parse("@-1h30m"), at("2026-11-21T10:30:00Z"));
         assert_eq!(parse("@now"), at("2026-11-21T12:00:00Z"));
+    }
+
+    #[test]
+    fn a_time_may_be_written_as_by_a_database() {
+        for text in ["10:00:00", "11:00:00+01", "11:00:00.000 +01:00", "10:00:00 UTC"] {
+            assert_eq!(parse(&format!("@2013-01-05 {text}")), parse("@1357380000000"), "{text}");
+        }
+        assert_eq!(parse("@2013-01-05T11:00[+01:00]"), parse("@1357380000000"));
+    }
+
+    #[test]
+    fn a_time_with_two_readings_is_refused_with_both() {
+        let error = parse("@01/02/2024").unwrap_err();
+        assert!(error.ends_with("as 2024-02-01T00:00:00 or as 2024-01-02T00:00:00"), "{error}");
+        let error = parse("@20240201100000").unwrap_err();
+        assert!(error.contains("as 2024-02-01T10:00:00 or as 2611-"), "{error}");
     }
 
     #[test]

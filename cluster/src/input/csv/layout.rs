@@ -1,12 +1,17 @@
-//! Finds a table's separator and header in the start of its text, below any title.
+//! Finds a table's separator and header in the start of its text, below any title. Where two
+//! readings are equally likely, it refuses the table with both.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::rows::{Row, RowParser};
+use super::rows::{Row, RowParser, shown};
+use crate::args::{CsvArgs, Quoting};
 use crate::input::InputError;
 
-/// Of separators that fit equally well, the comma is chosen.
-const SEPARATORS: [u8; 4] = *b"|,;\t";
+/// The first is chosen if none fits.
+const SEPARATORS: [u8; 4] = *b",;\t|";
+/// Stands for the separator of a table with one column.
+const NO_SEPARATOR: u8 = 0;
 
 /// How a table is written.
 #[derive(Debug)]
@@ -15,48 +20,61 @@ pub(super) struct Layout {
     /// The [number](Row::number) and the line of the header.
     pub(super) row_number: usize,
     pub(super) line: u64,
-    /// Whether text stands above the header.
+    /// Whether the detection has left out text above the header.
     pub(super) has_title: bool,
+    /// Whether a blank follows each separator of the header.
+    pub(super) is_padded: bool,
     /// Each column's name as a JSON string.
     pub(super) names: Vec<String>,
 }
 
 impl Layout {
     /// Returns `None` if the sample is blank.
-    pub(super) fn of(sample: &[u8], separator: Option<u8>) -> Result<Option<Layout>, InputError> {
+    pub(super) fn of(sample: &[u8], args: &CsvArgs) -> Result<Option<Layout>, InputError> {
         // Excel understands a first line such as `sep=;`.
         let declared = match sample {
             [b's', b'e', b'p', b'=', separator, b'\r' | b'\n', ..] => Some(*separator),
             _ => None,
         };
         let rows_by = |separator| {
-            let rows = rows_of(sample, separator).into_iter().skip(usize::from(declared.is_some()));
-            Vec::from_iter(rows.filter(|row| row.filled() > 0))
+            let rows = rows_of(sample, separator, args.quoting).into_iter();
+            let rows = rows.skip(usize::from(declared.is_some()));
+            Vec::from_iter(
+                rows.filter(|row| row.filled() > 0 && Some(row.line) >= args.header_line),
+            )
         };
-        let best = || SEPARATORS.into_iter().max_by_key(|one| (fit(&rows_by(*one)), *one == b','));
-        let separator = separator.or(declared).or_else(best).expect("there are separators");
+        let named = args.separator.as_ref().map(|separator| separator.0[0]).or(declared);
+        let is_chosen = args.header_line.is_some();
+        let separator = named.map_or_else(|| separator_of(rows_by, is_chosen), Ok)?;
         let rows = rows_by(separator);
-        let Some(header) = header_of(&rows) else {
+        let at = match args.header_line {
+            Some(line) => rows.iter().position(|row| row.line == line),
+            None => {
+                header_of(&rows).map(|at| checked_header(&rows, at, named.is_some())).transpose()?
+            }
+        };
+        let Some(at) = at else {
             let is_blank =
                 sample.iter().all(|byte| byte.is_ascii_whitespace() || *byte == separator);
             let cause = "there is no whole header; is a quote not closed?";
-            return if is_blank { Ok(None) } else { Err(InputError::new(1, cause)) };
+            let error = InputError::new(args.header_line.unwrap_or(1), cause);
+            return if is_blank { Ok(None) } else { Err(error) };
         };
-        let names = names_of(header).map_err(|why| InputError::new(header.line, why))?;
-        let has_title = header.number > rows[0].number;
+        let header = &rows[at];
         Ok(Some(Layout {
             separator,
             row_number: header.number,
             line: header.line,
-            has_title,
-            names,
+            has_title: at > 0,
+            is_padded: header.padded_count >= header.width().max(2) - 1,
+            names: names_of(header, is_chosen).map_err(|why| InputError::new(header.line, why))?,
         }))
     }
 }
 
 /// The whole rows of the sample.
-fn rows_of(mut sample: &[u8], separator: u8) -> Vec<Row> {
-    let mut parser = RowParser::new(separator, usize::MAX);
+fn rows_of(mut sample: &[u8], separator: u8, quoting: Option<Quoting>) -> Vec<Row> {
+    let mut parser = RowParser::new(separator, quoting, usize::MAX);
     let mut rows = Vec::new();
     while !sample.is_empty()
         && let Ok((used, row)) = parser.feed(sample)
@@ -65,6 +83,27 @@ fn rows_of(mut sample: &[u8], separator: u8) -> Vec<Row> {
         sample = &sample[used..];
     }
     rows
+}
+
+/// The separator that splits the most rows alike, and of those the one that leaves no stray quote.
+fn separator_of(rows_by: impl Fn(u8) -> Vec<Row>, has_header: bool) -> Result<u8, InputError> {
+    let mut fitting = Vec::from_iter(SEPARATORS.into_iter().filter_map(|separator| {
+        let rows = rows_by(separator);
+        let (count, cells) = fit(&rows).filter(|_| !has_header || rows[0].cells.len() > 1)?;
+        let rank = (count, rows.iter().all(|row| !row.has_stray_quote));
+        Some((rank, separator, rows.into_iter().find(|row| row.cells.len() == cells)?))
+    }));
+    fitting.sort_by_key(|(rank, ..)| Reverse(*rank));
+    match &fitting[..] {
+        [] => Ok(if has_header { NO_SEPARATOR } else { SEPARATORS[0] }),
+        [best, next, ..] if best.0 == next.0 => {
+            let [one, other] = [best, next].map(|(_, separator, row)| {
+                format!("{} (--separator '{}')", cells_of(row), shown(&[*separator]))
+            });
+            Err(InputError::new(best.2.line, format!("the columns are either {one} or {other}")))
+        }
+        [(_, separator, _), ..] => Ok(*separator),
+    }
 }
 
 /// Returns how many rows have the commonest number of cells above one, and that number. A single
@@ -79,15 +118,13 @@ fn fit(rows: &[Row]) -> Option<(usize, usize)> {
 
 /// The header is the first row that is as wide as the table and nearly full. A row like `Exported:,
 /// 2026-01-05` is part of the title if a blank row follows it.
-fn header_of(rows: &[Row]) -> Option<&Row> {
+fn header_of(rows: &[Row]) -> Option<usize> {
     let cells = fit(rows).map_or(1, |(_, cells)| cells);
     let width = rows.iter().filter(|row| row.cells.len() == cells).map(Row::width).max()?;
     let is_set_apart =
         |at: usize| rows.get(at + 1).is_some_and(|next| next.line > rows[at].line_last + 1);
     let has_caption = |row: &Row| {
-        row.cells.iter().any(|cell| {
-            cell.trim_ascii().ends_with(b":") || cell.first().is_some_and(u8::is_ascii_digit)
-        })
+        has_label(row) || row.cells.iter().any(|cell| cell.first().is_some_and(u8::is_ascii_digit))
     };
     let is_header = |at: &usize| {
         let row = &rows[*at];
@@ -100,15 +137,77 @@ fn header_of(rows: &[Row]) -> Option<&Row> {
             lacks_names && !is_set_apart(*at) && !has_caption(row)
         }
     };
-    (0..rows.len()).find(is_header).map(|at| &rows[at]).or(rows.first())
+    Some((0..rows.len()).find(is_header).unwrap_or(0))
 }
 
-fn names_of(header: &Row) -> Result<Vec<String>, String> {
+/// Returns the header that `at` is or comments on, unless another row is as likely to be it.
+fn checked_header(rows: &[Row], at: usize, has_separator: bool) -> Result<usize, InputError> {
+    let header = &rows[at];
+    let either = |first: &Row, second: &Row| {
+        let [one, other] =
+            [first, second].map(|row| format!("{} (--header-line {})", cells_of(row), row.line));
+        Err(InputError::new(first.line, format!("the header is either {one} or {other}")))
+    };
+    if is_comment(header) {
+        return match (at..rows.len()).find(|next| !is_comment(&rows[*next])) {
+            None => Ok(at),
+            Some(next) if next == at + 1 && is_numeric(&rows[next].cells[0]) => Ok(at),
+            Some(next) if begins_with_names(&rows[next..]) => Ok(next),
+            Some(next) => either(header, &rows[next]),
+        };
+    }
+    let is_adjacent = rows[..at].last().is_some_and(|above| above.line_last + 1 == header.line);
+    let may_be_header = |row: &&Row| {
+        let is_wide = row.width() >= header.width() && row.filled() + 1 >= header.width();
+        let is_close = is_adjacent && (row.cells.len() > 1 || !has_separator);
+        (is_wide || is_close) && !is_comment(row) && !has_label(row)
+    };
+    match rows[..at].iter().find(may_be_header) {
+        Some(rival) if !begins_with_names(&rows[at..]) => either(rival, header),
+        _ => Ok(at),
+    }
+}
+
+/// Whether the first row has only words, and one of them stands above numbers or dates.
+fn begins_with_names(rows: &[Row]) -> bool {
+    let [first, rest @ ..] = rows else { return false };
+    let has_numbers = |column: usize| {
+        let cells = rest.iter().filter_map(|row| row.cells.get(column));
+        2 * cells.filter(|cell| is_numeric(cell)).count() > rest.len()
+    };
+    !first.cells.iter().any(|cell| is_numeric(cell)) && (0..first.width()).any(has_numbers)
+}
+
+fn is_numeric(cell: &[u8]) -> bool {
+    matches!(cell.trim_ascii(), [b'0'..=b'9', ..] | [b'-', b'0'..=b'9', ..])
+}
+
+/// A `#` alone is the name of a column.
+fn is_comment(row: &Row) -> bool {
+    matches!(row.cells[0].trim_ascii(), [b'#', _, ..])
+}
+
+fn has_label(row: &Row) -> bool {
+    row.cells.iter().any(|cell| cell.trim_ascii().ends_with(b":"))
+}
+
+fn cells_of(row: &Row) -> String {
+    format!("`{}`", shown(&row.cells.join(&b"`, `"[..])))
+}
+
+fn names_of(header: &Row, is_chosen: bool) -> Result<Vec<String>, String> {
+    if let Some(doubt) = &header.doubt {
+        return Err(doubt.clone());
+    }
     let texts = (0..header.width()).map(|column| header.text(column).map(str::trim));
     let texts = texts.collect::<Result<Vec<_>, _>>()?;
     let is_number = |text: &&str| text.parse::<f64>().is_ok_and(f64::is_finite);
-    if texts.iter().all(is_number) {
-        return Err("this looks like data; the first row must have the columns' names".to_owned());
+    if !is_chosen && texts.iter().all(is_number) {
+        return Err(format!(
+            "this looks like data; the first row must have the columns' names, and --header-line \
+             {} takes these",
+            header.line
+        ));
     }
     let mut seen = BTreeSet::new();
     let name = |(column, text): (usize, &&str)| {

@@ -15,6 +15,7 @@ use self::layout::Layout;
 use self::rows::{Row, RowParser};
 use super::source::{InputKind, Source};
 use super::{InputError, Item};
+use crate::args::CsvArgs;
 use crate::output::note;
 
 /// The start of the input from which the layout is found.
@@ -27,7 +28,7 @@ const SAMPLE_SILENCE: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(crate) struct CsvRows<R> {
     source: Source<R>,
-    separator: Option<u8>,
+    args: Box<CsvArgs>,
     limit_bytes: usize,
     /// `None` until the sample has been read.
     table: Option<(Layout, RowParser)>,
@@ -52,11 +53,11 @@ impl ColumnTypes {
 }
 
 impl<R: AsyncBufRead + Unpin> CsvRows<R> {
-    /// Without a `separator`, it is detected.
-    pub(crate) fn new(input: R, separator: Option<u8>, limit_bytes: usize) -> CsvRows<R> {
+    /// What `args` leave open is detected.
+    pub(crate) fn new(input: R, args: Box<CsvArgs>, limit_bytes: usize) -> CsvRows<R> {
         CsvRows {
             source: Source::new(input, InputKind::Text),
-            separator,
+            args,
             limit_bytes,
             table: None,
             types: Vec::new(),
@@ -68,12 +69,13 @@ impl<R: AsyncBufRead + Unpin> CsvRows<R> {
     pub(crate) async fn next(&mut self) -> Result<Option<Item>, InputError> {
         if self.table.is_none() {
             let sample = self.sample().await.map_err(|cause| InputError::new(1, cause))?;
-            let Some(layout) = Layout::of(&sample, self.separator)? else { return Ok(None) };
+            let Some(layout) = Layout::of(&sample, &self.args)? else { return Ok(None) };
             if layout.has_title {
                 note(&format!("line {} is the header; the text above it is left out", layout.line));
             }
             self.source.unread(&sample);
-            let parser = RowParser::new(layout.separator, self.limit_bytes);
+            let mut parser = RowParser::new(layout.separator, self.args.quoting, self.limit_bytes);
+            parser.is_padded = layout.is_padded;
             self.types = vec![ColumnTypes::default(); layout.names.len()];
             self.table = Some((layout, parser));
         }
@@ -119,6 +121,9 @@ impl<R: AsyncBufRead + Unpin> CsvRows<R> {
 }
 
 fn object_of(row: &Row, layout: &Layout, types: &mut [ColumnTypes]) -> Result<Bytes, String> {
+    if let Some(doubt) = &row.doubt {
+        return Err(doubt.clone());
+    }
     let mut json = String::from("{");
     for column in 0..row.cells.len().max(layout.names.len()) {
         let cell = row.text(column)?;
@@ -180,9 +185,14 @@ mod tests {
     use tokio::io::{AsyncWriteExt as _, BufReader};
 
     use super::*;
+    use crate::args::Quoting;
 
     async fn rows(input: &[u8]) -> Result<Vec<(u64, String)>, String> {
-        let mut rows = CsvRows::new(BufReader::with_capacity(3, input), None, 1_000);
+        rows_with(input, CsvArgs::default()).await
+    }
+
+    async fn rows_with(input: &[u8], args: CsvArgs) -> Result<Vec<(u64, String)>, String> {
+        let mut rows = CsvRows::new(BufReader::with_capacity(3, input), args.into(), 1_000);
         let mut read = Vec::new();
         while let Some(item) = rows.next().await.map_err(|error| error.to_string())? {
             read.push((item.line, String::from_utf8(item.bytes.to_vec()).unwrap()));
@@ -202,6 +212,9 @@ mod tests {
             clean,
             semicolons,
             &format!("\u{feff}{}", clean.replace('\n', "\r\n")),
+            "id, note, sum\n007, \"a, \"\"b\"\";\nc\" , -1.5\n2, , TRUE\n",
+            &format!("# by logger, version 2, UTC\n# more\n{clean}"),
+            &format!("Orders\n{clean}"),
             &format!("sep=;\n{semicolons}"),
             &format!("Orders, by day\n\n{clean}"),
             &format!("Orders;;\nExported:;2026-01-05;by Ann\n;;\n{semicolons}\n;;\n\n"),
@@ -210,6 +223,68 @@ mod tests {
         ] {
             let read = rows(input.as_bytes()).await.unwrap();
             assert_eq!(Vec::from_iter(read.iter().map(|row| &row.1)), wanted, "{input}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_table_with_two_readings_is_refused_and_each_flag_gives_its_own() {
+        // Each has the table, and for each reading its flag and its first row.
+        let tables = [
+            (
+                "Artikel;Preis, netto\nTisch;12,50\n",
+                ("--separator ';'", r#"{"Artikel":"Tisch","Preis, netto":12.50}"#),
+                ("--separator ','", r#"{"Artikel;Preis":"Tisch;12","netto":50}"#),
+            ),
+            (
+                "a\tb\n\"Heroes\t1977\n12\" single\t1980\n",
+                ("--quoting off", r#"{"a":"\"Heroes","b":1977}"#),
+                ("--quoting on", r#"{"a":"Heroes\t1977\n12 single","b":1980}"#),
+            ),
+            (
+                "a\tb\n\"x\t1\n12\"\t2\n",
+                ("--quoting off", r#"{"a":"\"x","b":1}"#),
+                ("--quoting on", r#"{"a":"x\t1\n12","b":2}"#),
+            ),
+            (
+                "country,2023\n\nChile,10\nPeru,20\n",
+                ("--header-line 1", r#"{"country":"Chile","2023":10}"#),
+                ("--header-line 3", r#"{"Chile":"Peru","10":20}"#),
+            ),
+            (
+                "name\nDoe, Jo\nRoe, Al\n",
+                ("--header-line 1", r#"{"name":"Doe, Jo"}"#),
+                ("--header-line 2", r#"{"Doe":"Roe","Jo":"Al"}"#),
+            ),
+            (
+                "#a,b\nc,d\ne,f\n",
+                ("--header-line 1", r##"{"#a":"c","b":"d"}"##),
+                ("--header-line 2", r#"{"c":"e","d":"f"}"#),
+            ),
+        ];
+        for (table, one, other) in tables {
+            let error = rows(table.as_bytes()).await.unwrap_err();
+            for (flag, wanted) in [one, other] {
+                assert!(error.contains(flag), "{error}");
+                let mut args = CsvArgs::default();
+                match flag.split_once(' ').unwrap() {
+                    ("--separator", it) => args.separator = it.trim_matches('\'').parse().ok(),
+                    ("--header-line", it) => args.header_line = it.parse().ok(),
+                    (_, "on") => args.quoting = Some(Quoting::On),
+                    _ => args.quoting = Some(Quoting::Off),
+                }
+                assert_eq!(rows_with(table.as_bytes(), args).await.unwrap()[0].1, wanted);
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_table_with_one_sensible_reading_needs_no_flag() {
+        for (table, wanted) in [
+            ("x;\"a,b\"\ny;\"c,d\"\n", r#"{"x":"y","a,b":"c,d"}"#),
+            ("#id,name\n1, Ann\n", r##"{"#id":1,"name":" Ann"}"##),
+            ("Staff\n\nname,size\nAnn,12\" tall\n", r#"{"name":"Ann","size":"12\" tall"}"#),
+        ] {
+            assert_eq!(rows(table.as_bytes()).await.unwrap()[0].1, wanted);
         }
     }
 
@@ -265,7 +340,7 @@ mod tests {
     async fn a_row_of_an_open_pipe_is_returned() {
         let (reader, mut writer) = tokio::io::duplex(100);
         writer.write_all(b"a,b\n1,2\n").await.unwrap();
-        let mut rows = CsvRows::new(BufReader::new(reader), None, 1_000);
+        let mut rows = CsvRows::new(BufReader::new(reader), Box::default(), 1_000);
         assert_eq!(rows.next().await.unwrap().unwrap().bytes, r#"{"a":1,"b":2}"#);
     }
 }
