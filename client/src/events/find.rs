@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{events_client, records_of};
 use crate::calls::{CallPolicy, Target};
 use crate::client::{Client, millis_u32};
-use crate::error::{AdminError, CallError, ErrorCode, ReadError};
+use crate::error::{AdminError, CallError, Code, ErrorCode, ReadError};
 use crate::read::ReadLevel;
 use crate::record::{ConsumedRecord, TopicPartition};
 
@@ -73,7 +73,7 @@ pub struct Events {
 }
 
 impl Client {
-    /// Returns a handle that searches all topics with `events=indexed`.
+    /// Returns a handle that searches all topics with `events=indexed` that the user may read.
     ///
     /// # Errors
     /// Fails if the cluster cannot be reached in time, or rejects the request.
@@ -82,7 +82,7 @@ impl Client {
         let indexed = stream::iter(admin.list_topics().await?).map(|topic| async move {
             match admin.describe_topic(&topic.name).await {
                 Ok(topic) if topic.configs.get("events").is_some_and(|mode| mode == "indexed") => {
-                    Ok(Some(topic.name))
+                    Ok((!self.is_search_denied(&topic.name).await).then_some(topic.name))
                 }
                 Ok(_) | Err(AdminError::UnknownTopic { .. }) => Ok(None),
                 Err(error) => Err(error),
@@ -90,6 +90,15 @@ impl Client {
         });
         let names: Vec<Option<String>> = indexed.buffered(CONCURRENCY_MAX).try_collect().await?;
         Ok(self.events_in(&Vec::from_iter(names.into_iter().flatten())).await?)
+    }
+
+    /// A user also sees topics that it may only write to or describe, and only a search tells them
+    /// apart. Any other failure is left to the real search.
+    async fn is_search_denied(&self, topic: &str) -> bool {
+        let (first, sought) = (TopicPartition::new(topic, 0), [Sought::Cause("?".into())]);
+        let options = FindOptions { level: ReadLevel::Committed, ..FindOptions::default() };
+        let found = Box::pin(self.find(&first, &sought, &options)).await;
+        found.is_err_and(|error| error.code() == Code::Server(ErrorCode::PermissionDenied))
     }
 
     /// Returns a handle that searches these topics.

@@ -86,7 +86,10 @@ async fn events(client: &Client, args: &SearchArgs) -> anyhow::Result<Events> {
         client.events_in(&args.topics).await?
     };
     let advice = "use `quipu topic set TOPIC events=indexed`";
-    ensure!(!events.partitions().is_empty(), "no topic indexes its events; {advice}");
+    ensure!(
+        !events.partitions().is_empty(),
+        "no topic that you may read indexes its events; {advice}"
+    );
     Ok(events)
 }
 

@@ -40,7 +40,7 @@ fn the_flights_are_filtered_found_traced_and_folded_as_their_file_says() {
     // Simulates a job that is restarted and appends its first events again.
     local.succeed(&append, Vec::from_iter(file.lines().take(5_000)).join("\n"));
     local.succeed(&append, &file);
-    assert!(local.fail(&["get", "x"], "").contains("no topic indexes its events"));
+    assert!(local.fail(&["get", "x"], "").contains("may read indexes its events"));
     local.succeed(&words("topic set flights events=indexed"), "");
 
     let flights = values(&file);

@@ -111,6 +111,20 @@ async fn a_producer_sees_only_the_settings_that_clients_need() {
 }
 
 #[tokio::test]
+async fn a_search_of_all_topics_covers_those_that_its_user_may_read() {
+    let (cluster, owner) = Cluster::start(1, "closed", &[]).await;
+    for name in ["read", "written"] {
+        let configs = [("events".to_owned(), "indexed".to_owned())].into();
+        owner.admin().create_topic(NewTopic { configs, ..NewTopic::new(name, 1) }).await.unwrap();
+    }
+    add_user(&owner, "ann", rules("ann", "read topic:read, write topic:written")).await;
+    let client = cluster.client(cluster.tls().password("ann", PASSWORD)).await;
+    let events = client.events().await.unwrap();
+    assert_eq!(events.partitions(), [quipu_client::TopicPartition::new("read", 0)]);
+    assert_eq!(events.get("id").await.unwrap(), []);
+}
+
+#[tokio::test]
 async fn what_a_user_may_not_see_is_listed_by_neither_protocol() {
     use kafka_protocol::messages as kafka;
     let (cluster, owner) = Cluster::start(1, "closed", &[]).await;
