@@ -18,19 +18,24 @@ use tokio::net::TcpSocket;
 /// Offset of a node's HTTP port (metrics and health) from its gRPC port in `quipu cluster up`.
 pub const HTTP_PORT_DISTANCE: u16 = 100;
 
+/// The same for its HTTP API, and for its Kafka port unless the cluster has the default ports.
+pub const API_PORT_DISTANCE: u16 = 2 * HTTP_PORT_DISTANCE;
+/// See [`API_PORT_DISTANCE`].
+pub const KAFKA_PORT_DISTANCE: u16 = 3 * HTTP_PORT_DISTANCE;
+
 /// Below Linux's ephemeral port range, where an outgoing connection could take the port of a node
 /// that is briefly down.
 const PORTS: Range<u16> = 15_000..29_000;
 
-/// Only the lower half of a block is allocated. The upper half is reserved for the HTTP ports.
-const BLOCK_PORTS: u16 = 2 * HTTP_PORT_DISTANCE;
+/// Only the first quarter of a block is allocated. The rest is reserved for the nodes' other ports.
+const BLOCK_PORTS: u16 = KAFKA_PORT_DISTANCE + HTTP_PORT_DISTANCE;
 
 /// A process that starts many clusters in turn releases its oldest blocks beyond this count.
 const BLOCKS_KEPT_MAX: usize = 8;
 
 /// Allocates `count` unused ports, consecutive if possible. This crate gives them to no process
-/// again until this one exits or has allocated several hundred more. The port
-/// [`HTTP_PORT_DISTANCE`] above each is reserved too.
+/// again until this one exits or has allocated several hundred more. The other ports
+/// that `quipu cluster up --base-port` derives from each are reserved too.
 ///
 /// # Errors
 /// If not enough ports are free.
@@ -141,10 +146,12 @@ mod tests {
         for turn in 0..50 {
             for port in programs[turn % 2].take(6).unwrap() {
                 assert!(given.insert(port), "{port} was given before");
-                assert!(given.insert(port + HTTP_PORT_DISTANCE), "above {port}");
+                for distance in [HTTP_PORT_DISTANCE, API_PORT_DISTANCE, KAFKA_PORT_DISTANCE] {
+                    assert!(given.insert(port + distance), "above {port}");
+                }
             }
         }
-        assert_eq!(given.len(), 600);
+        assert_eq!(given.len(), 1_200);
         assert_eq!(blocks(0..4).take(1), None, "all four blocks are claimed");
     }
 

@@ -66,22 +66,30 @@ pub(crate) struct UpArgs {
     #[arg(short = 'n', long, value_name = "N",
         value_parser = clap::value_parser!(u16).range(1..=NODES_MAX))]
     pub(crate) count: Option<u16>,
-    /// Port of the first node; the others get the next ports, and metrics are 100 ports higher
-    /// [default: 9400]
+    /// Port of the first node; the others get the next ports. Metrics are 100 ports higher, the
+    /// HTTP API 200, SQL 250 and Kafka 300 [default: 9400, with Kafka at 9092 and SQL at 5433]
     #[arg(long, value_name = "PORT",
         value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     pub(crate) base_port: Option<u16>,
-    /// Port of the first node for Kafka clients; the others get the next ports [default: 9092, or
-    /// any free port if that is in use]
+    /// Port of the first node for Kafka clients; the others get the next ports [default: by
+    /// --base-port, or any free port if that is in use]
     #[arg(long, value_name = "PORT",
         value_parser = clap::value_parser!(u16).range(1024..=65_000))]
     pub(crate) kafka_port: Option<u16>,
+    /// The same for the HTTP API and the console
+    #[arg(long, value_name = "PORT",
+        value_parser = clap::value_parser!(u16).range(1024..=65_000))]
+    pub(crate) api_port: Option<u16>,
     /// A new cluster needs TLS and logins; its certificates are made in DIR/tls
     #[arg(long)]
     pub(crate) secure: bool,
-    /// Also start quipu-sql for PostgreSQL's clients, at port 5433 or else a free one
+    /// Also start quipu-sql for PostgreSQL's clients
     #[arg(long)]
     pub(crate) sql: bool,
+    /// Its port [default: by --base-port, or any free port if that is in use]
+    #[arg(long, value_name = "PORT", requires = "sql",
+        value_parser = clap::value_parser!(u16).range(1024..))]
+    pub(crate) sql_port: Option<u16>,
     /// Path of the program quipud [default: beside quipu, else $QUIPUD, else on the path]
     #[arg(long, value_name = "FILE")]
     pub(crate) quipud: Option<PathBuf>,

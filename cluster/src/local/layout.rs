@@ -17,7 +17,7 @@ use quipu_client::ConnectOptions;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use crate::local::ports::NodePorts;
+use crate::local::ports::{BASE_PORT, NodePorts};
 use crate::local::processes::ProcessId;
 
 /// The folder of a local cluster where none is named.
@@ -60,6 +60,11 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
+    /// All ports that it has so far.
+    pub(crate) fn ports(&self) -> impl Iterator<Item = u16> {
+        [self.listen_port, self.http_port].into_iter().chain(self.kafka_port).chain(self.api_port)
+    }
+
     /// The gRPC address, for clients and other nodes.
     pub(crate) fn address(&self) -> String {
         format!("127.0.0.1:{}", self.listen_port)
@@ -105,6 +110,16 @@ impl Layout {
             process: None,
         });
         node_id
+    }
+
+    pub(crate) fn base_port(&self) -> u16 {
+        self.nodes.first().map_or(BASE_PORT, |node| node.listen_port)
+    }
+
+    /// All ports of its nodes and its SQL server.
+    pub(crate) fn ports(&self) -> Vec<u16> {
+        let sql = self.sql.as_ref().map(|server| server.port);
+        self.nodes.iter().flat_map(LocalNode::ports).chain(sql).collect()
     }
 
     /// The addresses of all nodes, in the order of their numbers.

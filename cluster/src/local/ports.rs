@@ -1,10 +1,16 @@
-//! Chooses the gRPC and HTTP ports of a local cluster, and checks that they are free.
+//! Derives the ports of a local cluster from its base port, and checks that they are free.
 
 use anyhow::bail;
-use local_nodes::ports::{HTTP_PORT_DISTANCE, probe};
+use local_nodes::ports::{API_PORT_DISTANCE, HTTP_PORT_DISTANCE, KAFKA_PORT_DISTANCE, probe};
 
 /// The default of `cluster up --base-port`.
 pub(crate) const BASE_PORT: u16 = 9400;
+
+/// A cluster at the default base port has Kafka's default, and the port beside PostgreSQL's.
+const KAFKA_PORT: u16 = 9092;
+const SQL_PORT: u16 = 5433;
+/// Between the nodes' ports for the HTTP API and for Kafka.
+const SQL_PORT_DISTANCE: u16 = 250;
 
 /// The range searched for a free base port.
 const BASE_PORTS: std::ops::Range<u16> = BASE_PORT..20_000;
@@ -32,6 +38,24 @@ pub(crate) fn counted_from(base_port: u16, count: u16) -> anyhow::Result<Vec<Nod
         .collect()
 }
 
+/// The usual port for Kafka clients of the node that listens at `listen`.
+pub(crate) fn for_kafka(base_port: u16, listen: u16) -> Option<u16> {
+    match listen.checked_sub(BASE_PORT) {
+        Some(index @ ..HTTP_PORT_DISTANCE) if base_port == BASE_PORT => Some(KAFKA_PORT + index),
+        _ => listen.checked_add(KAFKA_PORT_DISTANCE),
+    }
+}
+
+/// Likewise for its HTTP API.
+pub(crate) fn for_api(listen: u16) -> Option<u16> {
+    listen.checked_add(API_PORT_DISTANCE)
+}
+
+/// The usual port of a cluster's SQL server.
+pub(crate) fn for_sql(base_port: u16) -> Option<u16> {
+    if base_port == BASE_PORT { Some(SQL_PORT) } else { base_port.checked_add(SQL_PORT_DISTANCE) }
+}
+
 /// Allocates unused ports for `count` nodes, reserved against other commands while this one runs.
 pub(crate) fn free(count: u16) -> anyhow::Result<Vec<NodePorts>> {
     let ports = local_nodes::ports::free(usize::from(count) * 2)?;
@@ -41,7 +65,7 @@ pub(crate) fn free(count: u16) -> anyhow::Result<Vec<NodePorts>> {
 
 /// The first port at which `cluster up --base-port` could start three nodes now.
 pub(crate) fn free_base() -> Option<u16> {
-    let mut bases = BASE_PORTS.step_by(usize::from(2 * HTTP_PORT_DISTANCE));
+    let mut bases = BASE_PORTS.step_by(usize::from(KAFKA_PORT_DISTANCE + HTTP_PORT_DISTANCE));
     bases.find(|base| {
         let nodes = [0, 1, 2].map(|index| base + index);
         nodes.iter().all(|port| probe(*port).is_ok() && probe(port + HTTP_PORT_DISTANCE).is_ok())
@@ -53,8 +77,9 @@ pub(crate) fn check_free(ports: impl IntoIterator<Item = u16>) -> anyhow::Result
     for port in ports {
         if let Err(error) = probe(port) {
             bail!(
-                "port {port} is in use ({error}); no node was started. Stop the program that \
-                 listens there, or choose other ports with --base-port and --kafka-port"
+                "port {port} is in use ({error}); nothing was started. Stop the program that \
+                 listens there. Or choose other ports with `quipu cluster up`: --base-port for a \
+                 new cluster, and --kafka-port, --api-port or --sql-port for one that is down"
             );
         }
     }
@@ -70,6 +95,13 @@ mod tests {
         let ports = counted_from(9400, 2).unwrap();
         assert_eq!(ports[1], NodePorts { listen: 9401, http: 9501 });
         assert!(counted_from(65_500, 3).is_err());
+    }
+
+    #[test]
+    fn another_base_moves_the_ports_for_clients_too() {
+        let ports = |base| [for_kafka(base, base + 1), for_api(base + 1), for_sql(base)];
+        assert_eq!(ports(BASE_PORT), [9093, 9601, 5433].map(Some));
+        assert_eq!(ports(9410), [9711, 9611, 9660].map(Some));
     }
 
     #[test]

@@ -14,12 +14,11 @@ use tokio::net::TcpStream;
 
 use super::client_port::ClientPort;
 use super::layout::{ClusterDir, Layout, NODE_CERTIFICATE};
+use super::ports;
 use super::processes::{ProcessId, ProcessState};
 use super::start::LocalCluster;
 
 const NAME: &str = "quipu-sql";
-/// Beside PostgreSQL's own port.
-const PORT: u16 = 5433;
 pub(super) const LOG_NAME: &str = "sql.log";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,14 +42,30 @@ pub(crate) fn program() -> anyhow::Result<PathBuf> {
 }
 
 impl SqlServer {
-    /// Returns the layout's server if it runs, or else a new one that listens.
-    pub(crate) async fn start(dir: &ClusterDir, layout: &Layout) -> anyhow::Result<Self> {
+    /// Returns the layout's server if it runs, or else a new one that listens, at the `chosen` port
+    /// or at its earlier one.
+    pub(crate) async fn start(
+        dir: &ClusterDir,
+        layout: &Layout,
+        chosen: Option<u16>,
+    ) -> anyhow::Result<Self> {
         let known = layout.sql.as_ref();
         if let Some(running) = known.filter(|it| it.process.state() != ProcessState::Down) {
+            if chosen.is_some_and(|port| port != running.port) {
+                bail!("quipu-sql runs at port {}; `quipu cluster down` stops it", running.port);
+            }
             return Ok(running.clone());
         }
-        let port = ClientPort::choose(PORT, 1, known.map(|it| it.port), &[])?;
-        let (address, log) = (format!("127.0.0.1:{}", port.number), dir.path().join(LOG_NAME));
+        let kept = chosen.or(known.map(|it| it.port));
+        ports::check_free(kept)?;
+        let claim;
+        let port = if let Some(port) = kept {
+            port
+        } else {
+            claim = ClientPort::choose(ports::for_sql(layout.base_port()), &layout.ports())?;
+            claim.number
+        };
+        let (address, log) = (format!("127.0.0.1:{port}"), dir.path().join(LOG_NAME));
         let mut command = Command::new(program()?);
         command.args(["serve", "--listen", &address, "--nodes", &layout.addresses().join(",")]);
         command.env_remove("QUIPU_TLS_AUTHORITY");
@@ -68,7 +83,7 @@ impl SqlServer {
                 break;
             }
             if TcpStream::connect(&address).await.is_ok() {
-                return Ok(Self { port: port.number, process: ProcessId::of(child.id())? });
+                return Ok(Self { port, process: ProcessId::of(child.id())? });
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

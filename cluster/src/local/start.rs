@@ -12,8 +12,9 @@ use quipu_client::Admin;
 use tokio::time::Instant;
 
 use crate::failure;
-use crate::local::client_port::{self, API_PORT, ClientPort, KAFKA_PORT};
+use crate::local::client_port::{self, ClientPort};
 use crate::local::layout::{ClusterDir, Layout};
+use crate::local::ports;
 use crate::local::processes::{NodeCommand, ProcessId, ProcessState};
 
 /// Time allowed for a started node to respond.
@@ -66,24 +67,26 @@ impl LocalCluster {
         Ok(child)
     }
 
-    /// The node keeps a port as long as nothing else listens there.
+    /// A node keeps its ports, or does not start: its clients would reach another program.
     fn choose_client_ports(&mut self, node_id: u64) -> anyhow::Result<()> {
         let claims = self.client_ports.entry(node_id).or_default();
         claims.clear();
-        let others = self.layout.nodes.iter().filter(|node| node.node_id != node_id);
-        let fixed = self.layout.nodes.iter().flat_map(|node| [node.listen_port, node.http_port]);
-        let chosen = others.flat_map(|node| [node.kafka_port, node.api_port]).flatten();
-        let neighbours = Vec::from_iter(chosen.chain(fixed));
+        let (neighbours, base_port) = (self.layout.ports(), self.layout.base_port());
         let node = self.layout.node_mut(node_id)?;
         let help = client_port::help_of(&self.quipud);
-        for (flag, first, port) in [
-            ("--kafka-listen", KAFKA_PORT, &mut node.kafka_port),
-            ("--api-listen", API_PORT, &mut node.api_port),
+        for (flag, usual, port) in [
+            ("--kafka-listen", ports::for_kafka(base_port, node.listen_port), &mut node.kafka_port),
+            ("--api-listen", ports::for_api(node.listen_port), &mut node.api_port),
         ] {
-            let choose = || ClientPort::choose(first, node_id, *port, &neighbours);
-            let claim = help.contains(flag).then(choose).transpose()?;
-            *port = claim.as_ref().map(|claim| claim.number);
-            claims.extend(claim);
+            match *port {
+                _ if !help.contains(flag) => *port = None,
+                Some(kept) => ports::check_free([kept])?,
+                None => {
+                    let claim = ClientPort::choose(usual, &neighbours)?;
+                    *port = Some(claim.number);
+                    claims.push(claim);
+                }
+            }
         }
         Ok(())
     }

@@ -93,3 +93,25 @@ impl Drop for LocalCluster {
         self.run(&["cluster", "down", "--delete-data"], "");
     }
 }
+
+#[test]
+fn a_node_keeps_the_ports_that_its_base_gives_it_or_does_not_start() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    let [api, kafka] = [200, 300].map(|distance| format!("127.0.0.1:{}", local.port + distance));
+    let assert_ports = || {
+        let status = local.succeed(&words("cluster status -o json"), "");
+        let node: serde_json::Value = serde_json::from_str(&status).unwrap();
+        assert_eq!([&node["api_address"], &node["kafka_address"]], [&api, &kafka]);
+    };
+    assert_ports();
+    local.succeed(&words("cluster kill 1"), "");
+    let other = std::net::TcpListener::bind(&api).unwrap();
+    for command in ["cluster restart 1", "cluster up"] {
+        let error = local.fail(&words(command), "");
+        assert!(error.contains(&format!("port {} is in use", local.port + 200)), "{error}");
+    }
+    drop(other);
+    local.succeed(&words("cluster restart 1"), "");
+    assert_ports();
+}

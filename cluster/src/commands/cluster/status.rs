@@ -69,6 +69,7 @@ fn local_json(node: &LocalNode, known: Option<&NodeStatus>) -> serde_json::Value
         "address": node.address(),
         "http_address": node.http_address(),
         "kafka_address": node.kafka_address(),
+        "api_address": node.api_address(),
         "state": state_name(state),
         "pid": pid.map(|process| process.pid),
         "leaders": known.map(|node| node.leaders),

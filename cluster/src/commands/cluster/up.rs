@@ -1,5 +1,7 @@
 //! `quipu cluster up`: creates a local cluster, or restarts the stopped nodes of an existing one.
 
+use std::collections::BTreeSet;
+
 use anyhow::bail;
 use local_nodes::quipud;
 
@@ -10,6 +12,7 @@ use crate::failure::usage;
 use crate::first_steps;
 use crate::local::layout::Layout;
 use crate::local::ports::{self, BASE_PORT};
+use crate::local::processes::ProcessState;
 use crate::local::sql_server::{self, SqlServer};
 use crate::local::start::LocalCluster;
 use crate::output::live::progress;
@@ -37,9 +40,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     }
     let starting = cluster.nodes_down();
     for node_id in &starting {
-        let node = cluster.layout.node(*node_id)?;
-        let chosen = node.kafka_port.filter(|_| args.kafka_port.is_some());
-        ports::check_free([node.listen_port, node.http_port].into_iter().chain(chosen))?;
+        ports::check_free(cluster.layout.node(*node_id)?.ports())?;
     }
     let spinner = progress(None);
     for node_id in &starting {
@@ -55,7 +56,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     cluster.bootstrap().await?;
     cluster.wait_healthy().await?;
     if args.sql {
-        let server = SqlServer::start(&cluster.dir, &cluster.layout).await?;
+        let server = SqlServer::start(&cluster.dir, &cluster.layout, args.sql_port).await?;
         cluster.layout.sql = Some(server.clone());
         cluster.dir.save(&cluster.layout)?;
         if let Err(error) = server.register(&cluster).await {
@@ -85,34 +86,38 @@ pub(super) async fn run(global: &GlobalArgs, args: &UpArgs) -> anyhow::Result<()
     print_line(&summary(global, starting.len(), cluster.layout.nodes.len(), is_new))
 }
 
-/// Returns the stored layout or a new one. Flags that contradict a stored layout are rejected.
+/// Returns the stored layout or a new one. Flags that contradict a stored layout are rejected, but
+/// a node that is down can get other ports for its clients.
 fn layout_for(known: Option<Layout>, args: &UpArgs) -> anyhow::Result<Layout> {
-    let Some(layout) = known else {
+    let mut layout = if let Some(layout) = known {
+        layout
+    } else {
         let count = args.count.unwrap_or(NODES_DEFAULT);
-        let ports = ports::counted_from(args.base_port.unwrap_or(BASE_PORT), count)?;
-        let mut layout = Layout::new(&ports);
-        let Some(first) = args.kafka_port else { return Ok(layout) };
-        for (node, port) in layout.nodes.iter_mut().zip(first..) {
-            if ports.iter().any(|used| [used.listen, used.http].contains(&port)) {
-                return usage(format!("port {port} has another use; choose another --kafka-port"));
-            }
-            node.kafka_port = Some(port);
-        }
-        return Ok(layout);
+        Layout::new(&ports::counted_from(args.base_port.unwrap_or(BASE_PORT), count)?)
     };
     let has = layout.nodes.len();
     if args.count.is_some_and(|count| usize::from(count) != has) {
         return usage(format!("the cluster has {has} nodes already; -n is for a new one"));
     }
-    let first_port = layout.nodes.first().map(|node| node.listen_port);
-    if args.base_port.is_some() && args.base_port != first_port {
+    if args.base_port.is_some_and(|port| port != layout.base_port()) {
         return usage("the cluster has its ports already; --base-port is for a new one");
     }
-    let first_port = layout.nodes.first().and_then(|node| node.kafka_port);
-    if args.kafka_port.is_some() && args.kafka_port != first_port {
-        return usage("the cluster has its ports already; --kafka-port is for a new one");
+    for (index, node) in (0..).zip(&mut layout.nodes) {
+        let is_down = status::state_of(node) == ProcessState::Down;
+        for (first, port) in
+            [(args.kafka_port, &mut node.kafka_port), (args.api_port, &mut node.api_port)]
+        {
+            let Some(chosen) = first.map(|first| first + index) else { continue };
+            if port.replace(chosen) != Some(chosen) && !is_down {
+                return usage("the cluster runs at other ports; `quipu cluster down` stops it");
+            }
+        }
     }
-    Ok(layout)
+    let mut used = BTreeSet::new();
+    match layout.ports().into_iter().find(|port| !used.insert(*port)) {
+        Some(port) => usage(format!("port {port} would have two uses; choose another one")),
+        None => Ok(layout),
+    }
 }
 
 /// Describes what was started. For a new cluster it also suggests the next commands.
@@ -129,6 +134,7 @@ fn summary(global: &GlobalArgs, started: usize, nodes: usize, is_new: bool) -> S
 mod tests {
     use super::*;
     use crate::local::ports::NodePorts;
+    use crate::local::processes::ProcessId;
 
     fn layout() -> Layout {
         Layout::new(&[
@@ -143,6 +149,8 @@ mod tests {
             count,
             base_port,
             kafka_port: None,
+            api_port: None,
+            sql_port: None,
             secure: false,
             sql: false,
             quipud: None,
@@ -156,8 +164,12 @@ mod tests {
         let kafka = |port| UpArgs { kafka_port: Some(port), ..args(Some(2), None) };
         let chosen = layout_for(None, &kafka(7000)).unwrap();
         assert_eq!(chosen.bootstrap_servers().unwrap(), "127.0.0.1:7000,127.0.0.1:7001");
-        assert!(layout_for(Some(chosen.clone()), &kafka(7000)).is_ok());
-        assert!(layout_for(Some(chosen), &kafka(7001)).is_err());
+        let mut moved = layout_for(Some(chosen), &kafka(7001)).unwrap();
+        assert_eq!(moved.bootstrap_servers().unwrap(), "127.0.0.1:7001,127.0.0.1:7002");
+        moved.nodes[1].process = Some(ProcessId::of(std::process::id()).unwrap());
+        assert!(layout_for(Some(moved.clone()), &kafka(7001)).is_ok());
+        assert!(layout_for(Some(moved), &kafka(7000)).is_err());
+        assert!(layout_for(None, &UpArgs { api_port: Some(7001), ..kafka(7000) }).is_err());
         assert!(layout_for(None, &kafka(9399)).is_err());
     }
 }
