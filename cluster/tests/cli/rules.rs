@@ -320,24 +320,28 @@ fn an_output_that_its_topic_refuses_goes_to_the_errors_and_the_others_arrive_onc
     let folder = tempfile::tempdir().unwrap();
     let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
     fs::write(&file, "name = 'r'\n[rules.copy]\nfrom = 'in'\nto = 'out'").unwrap();
-    let strict =
-        "--set ids=unique --set event.id.path=.id --set message.timestamp.before.max.ms=60000000";
-    for topic in ["in", &format!("out {strict}")] {
+    for topic in ["in", "out"] {
         local.succeed(&words(&format!("topic create {topic} -p 1")), "");
     }
-    let now = quipu_client::Clock::system().now_ms();
-    let lines = [
-        json!({"k": "first", "id": "1", "at": now}),
-        json!({"k": "old", "id": "2", "at": "2013-01-05 10:00:00+00"}),
-        json!({"k": "no-id", "at": now}),
-        json!({"k": "last", "id": "3", "at": now}),
-    ];
-    let append = words("append in --key-path .k --time-path .at");
-    local.succeed(&append, lines.map(|line| line.to_string()).join("\n"));
-    let _runner = start(&local, &file);
     let keys = |topic| local.succeed(&["read", topic, "-f", "%k,"], "");
-    until(|| keys("out").contains("last"));
-    assert_eq!([keys("out"), keys("r.rejected")], ["first,last,", "old,no-id,"]);
+    let now = quipu_client::Clock::system().now_ms();
+    let lines = [("a", json!(now)), ("old", json!("2013-01-05 10:00:00+00")), ("b", json!(now))];
+    let lines = lines.map(|(key, at)| json!({"k": key, "at": at}).to_string()).join("\n");
+    let append = |count| {
+        local.succeed(&words("append in --key-path .k --time-path .at"), &lines);
+        until(|| keys("out").matches("b,").count() == count);
+    };
+    let earlier = start(&local, &file);
+    append(1);
+    // The running runner learns of this limit by a refusal, and the next one at its start.
+    for topic in ["out", "r.rejected"] {
+        local.succeed(&["topic", "set", topic, "message.timestamp.before.max.ms=60000000"], "");
+    }
+    append(2);
+    drop(earlier);
+    let _later = start(&local, &file);
+    append(3);
+    assert_eq!([keys("out"), keys("r.rejected")], ["a,old,b,a,b,a,b,", "old,old,"]);
 }
 
 #[test]
