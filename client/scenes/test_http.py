@@ -1,10 +1,15 @@
 """The HTTP API without a client library. cluster/tests/cli/security has each call's permissions."""
 
 import json
+from contextlib import closing
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from threading import Thread
+from urllib.parse import urlsplit
 
 import pytest
 
-from cluster import AIRCRAFT, FLIGHT, until
+from cluster import AIRCRAFT, FLIGHT, Cluster, until
 
 EVENT = {"specversion": "1.0", "id": "1", "source": "/s", "type": "t", "subject": "grüß"}
 
@@ -83,6 +88,8 @@ def test_a_wrong_append_names_its_cause_and_stores_nothing(cluster):
         ({}, {"Idempotency-Sequence": "1"}, 400, "Idempotency-Key"),
         ({}, {"Content-Type": "application/x-www-form-urlencoded"}, 415, "Content-Type"),
         ({}, {"Content-Encoding": "gzip"}, 415, "compressed"),
+        ({}, {"If-Unmodified-Since": "Tue, 01 Jan 2013 00:00:00 GMT"}, 400, "If-Match"),
+        (EVENT | {f"a{n}": 1 for n in range(10_000)}, {}, 413, "10000 attributes"),
         ({}, {"Origin": "http://other.example"}, 403, "api-origins"),
         ([0] * 100_001, {}, 413, "100000 events"),
         (b"x" * (6 << 20), {"Content-Type": "text/plain"}, 413, "max.batch.bytes"),
@@ -95,6 +102,75 @@ def test_a_wrong_append_names_its_cause_and_stores_nothing(cluster):
     assert problem(cluster.send("GET", f"topics/{topic}/events", filter="false"))[0] == 400
     assert problem(cluster.send("PUT", "topics"))[0] == 405
     assert problem(cluster.send("GET", "nothing")) == (404, "NOT_FOUND")
+
+
+def test_a_call_that_cannot_obey_a_condition_changes_nothing(cluster: Cluster) -> None:
+    topic, stale = cluster.topic(1), {"If-Match": '"0"'}
+    cluster.call("POST", f"topics/{topic}/keys/k/events", 1)
+    parts = {"parts": [{"topic": topic, "key": "k", "events": [2]}]}
+    for response in [
+        cluster.send("POST", f"topics/{topic}/erasures", {"key": "k"}, stale),
+        cluster.send("POST", "append", parts, stale),
+        cluster.send("POST", "append", parts, expected_version=0),
+        cluster.send("DELETE", f"topics/{topic}", None, stale),
+        cluster.send("DELETE", f"topics/{topic}", dry_run="true"),
+        cluster.send("DELETE", f"topics/{topic}", {"dry_run": True}),
+    ]:
+        assert problem(response) == (400, "INVALID_ARGUMENT")
+    assert [it["data"] for it in events(cluster, topic)] == [1]
+
+
+def test_an_append_is_refused_by_its_head_before_its_body_is_sent(cluster: Cluster) -> None:
+    topic = cluster.topic(1)
+    for name, header, status in [
+        ("missing", ("Content-Length", "1000000"), 404),
+        (topic, ("Content-Length", str(40 << 20)), 413),
+        (topic, ("Transfer-Encoding", "gzip, chunked"), 501),
+    ]:
+        with closing(HTTPConnection(urlsplit(cluster.urls[0]).netloc, timeout=30)) as link:
+            link.request(
+                "POST", f"/v1/topics/{name}/events", None, dict([header], Expect="100-continue")
+            )
+            assert link.getresponse().status == status
+
+
+def test_a_webhook_sender_shakes_hands_and_gets_answers_without_a_body(secure: Cluster) -> None:
+    topic, sender = secure.topic(ids="unique"), "eventgrid.azure.net"
+    path = f"topics/{topic}/events"
+    handshake = secure.send("OPTIONS", path, None, {"WebHook-Request-Origin": sender})
+    assert (handshake.status, handshake.headers["WebHook-Allowed-Origin"]) == (200, sender)
+    headers = {"Origin": sender, "Prefer": "reply"}
+    assert secure.send("POST", path, EVENT, headers).status == 401
+    headers["Authorization"] = f"Bearer {secure.quipu('token', 'add', 'root').strip()}"
+    for node in range(2):
+        delivery = secure.send("POST", path, EVENT, headers, node)
+        assert (delivery.status, delivery.data) == (204, b"")
+    assert secure.lines("read", topic, form="cloudevents") == [EVENT]
+
+
+class Registry(BaseHTTPRequestHandler):
+    """Has the schema 1, and answers for any other id like a server that is no registry."""
+
+    def do_GET(self) -> None:
+        self.send_response(200 if self.path == "/schemas/ids/1" else 404)
+        self.end_headers()
+        self.wfile.write(json.dumps({"schema": '"int"'}).encode())
+
+
+def test_bytes_are_returned_decoded_or_as_they_were_appended(cluster: Cluster) -> None:
+    topic, binary = cluster.topic(1), {"Content-Type": "application/octet-stream"}
+    for value in [b"\0\0\0\0\1\x0e", b"\0\x90\0\0\0\0"]:
+        cluster.call("POST", f"topics/{topic}/events", value, binary)
+    with ThreadingHTTPServer(("127.0.0.1", 0), Registry) as registry:
+        Thread(target=registry.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{registry.server_port}"
+        cluster.quipu("cluster", "set", f"schema.registry.url={url}")
+        try:
+            until(lambda: events(cluster, topic)[0].get("data") == 7)
+            assert events(cluster, topic)[1]["data_base64"] == "AJAAAAAA"
+        finally:
+            cluster.quipu("cluster", "set", "schema.registry.url=")
+            registry.shutdown()
 
 
 def test_the_metrics_port_serves_no_data(cluster):
