@@ -199,7 +199,7 @@ def disk(plan: Plan) -> None:
         return f"{mb(count)}, {count / living:.2f} times the living bytes"
 
     with plan.cluster() as (cluster, tools):
-        tools.ask("set", "cleanup.policy=compact")
+        tools.ask("set", "cleanup.policy=compact", "segment.bytes=67108864")
         began = time.monotonic()
         for start in range(0, plan.records, STEP_RECORDS):
             cluster.compacted(start - BEHIND_RECORDS_MAX)

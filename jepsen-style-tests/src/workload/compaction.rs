@@ -104,6 +104,7 @@ impl CompactionWorkload {
                 ("cleanup.policy", "compact"),
                 ("keys", "indexed"),
                 ("checkpoint.bytes", "4096"),
+                ("segment.bytes", "4096"),
                 ("delete.retention.ms", "1000"),
                 ("min.compaction.lag.ms", if worker.rng.bool() { "0" } else { "700" }),
                 ("max.compaction.lag.ms", "3000"),

@@ -24,6 +24,9 @@ const FETCHES_MAX: usize = 100;
 const COMPACTED: Setting = ("cleanup.policy", "compact");
 const INDEXED: Setting = ("keys", "indexed");
 const LARGE: Setting = ("max.batch.bytes", "33554432");
+/// A runner that starts reads all that is not compacted yet, by Kafka's defaults up to 1 GiB.
+const SEGMENT_BYTES: Setting = ("segment.bytes", "67108864");
+const SEGMENT_MS: Setting = ("segment.ms", "600000");
 
 type Setting = (&'static str, &'static str);
 
@@ -90,8 +93,8 @@ impl Own {
     /// The first that the runner may see tells an empty topic of the runners from the user's.
     fn settings(self) -> &'static [Setting] {
         match self {
-            Own::Tasks => &[COMPACTED, INDEXED],
-            Own::State => &[COMPACTED, LARGE],
+            Own::Tasks => &[COMPACTED, INDEXED, SEGMENT_BYTES, SEGMENT_MS],
+            Own::State => &[COMPACTED, LARGE, SEGMENT_BYTES, SEGMENT_MS],
             Own::Rejected => &[LARGE],
         }
     }

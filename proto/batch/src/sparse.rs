@@ -46,7 +46,8 @@ impl SparseBatch {
     }
 
     /// Adds a record of the batch `source`. Returns `false` if it needs a new batch: readers would
-    /// see another leader epoch or timestamp, or it is not the first and exceeds `bytes_max`.
+    /// see another leader epoch or timestamp, would need another codec, or it is not the first and
+    /// exceeds `bytes_max`.
     pub fn push(&mut self, source: &BatchHeader, found: &OffsetRecord, bytes_max: usize) -> bool {
         let OffsetRecord { offset, record } = found;
         let offset = offset.checked_sub(self.base_offset).filter(|delta| *delta < OFFSETS_MAX);
@@ -67,6 +68,7 @@ impl SparseBatch {
         let body_bytes = record::body_bytes(record, deltas);
         let header_count = self.header_count + record.headers.len();
         let fits = own.partition_leader_epoch == source.partition_leader_epoch
+            && own.compression == source.compression
             && own.log_append_time == source.log_append_time
             && (!own.log_append_time || timestamp_ms == 0)
             && u32::try_from(header_count).is_ok_and(|count| count <= HEADERS_MAX)
@@ -78,9 +80,6 @@ impl SparseBatch {
         self.header_count = header_count;
         own.record_count += 1;
         own.max_timestamp_ms = own.max_timestamp_ms.max(record.timestamp_ms);
-        if source.compression != Compression::None {
-            own.compression = source.compression;
-        }
         true
     }
 
@@ -166,6 +165,27 @@ mod tests {
 
     use super::*;
     use crate::{BatchBuilder, Record, decode, records, transactional, with_log_append_time};
+
+    #[test]
+    fn a_record_never_gets_the_codec_of_its_neighbours() {
+        let codecs = [Compression::None, Compression::Gzip, Compression::Zstd];
+        let record = Record { value: Some(vec![0; 500].into()), ..Record::default() };
+        let header = |codec| {
+            let mut builder = BatchBuilder::new(codec, 1 << 20);
+            builder.push(&record).unwrap();
+            BatchHeader::parse(&builder.build(None).unwrap()).unwrap()
+        };
+        let at = |offset| OffsetRecord { offset, record: record.clone() };
+        for first in codecs {
+            for second in codecs {
+                let mut batch = SparseBatch::new(0);
+                assert!(batch.push(&header(first), &at(0), usize::MAX));
+                assert_eq!(batch.push(&header(second), &at(1), usize::MAX), first == second);
+                let merged = BatchHeader::parse(&batch.finish(2).unwrap()).unwrap();
+                assert_eq!(merged.compression, first);
+            }
+        }
+    }
 
     proptest! {
         #[test]

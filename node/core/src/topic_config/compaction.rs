@@ -38,8 +38,8 @@ impl TopicConfig {
             lag_ms_min: number("min.compaction.lag.ms")?,
             lag_ms_max: number("max.compaction.lag.ms")?,
             delete_retention_ms: number("delete.retention.ms")?,
-            segment_bytes: number("segment.bytes")?.min(self.checkpoint_list.bytes),
-            segment_ms: number("segment.ms")?.min(self.checkpoint_list.ms),
+            segment_bytes: number("segment.bytes")?,
+            segment_ms: number("segment.ms")?,
             dirty_ratio_min: self.parsed("min.cleanable.dirty.ratio", cluster)?,
         })
     }

@@ -22,6 +22,8 @@ pub(super) struct KeyMap {
     salt: [u8; 16],
     /// The offsets that were added.
     pub(super) offsets: Range<u64>,
+    /// The offset of the last record that was added; 0 if none was.
+    pub(super) record_last: u64,
     /// Slots with linear probing, of which a fifth stay free. The allocator would keep a table's
     /// memory on each thread that has made one.
     table: MmapMut,
@@ -38,6 +40,7 @@ impl KeyMap {
         Ok(Self {
             salt: random_bytes(),
             offsets: start..start,
+            record_last: 0,
             table: MmapMut::map_anon((keys + keys / 4 + 1) * size_of::<Slot>())?,
             keys_left: keys,
             parts: Vec::new(),
@@ -65,6 +68,7 @@ impl KeyMap {
                         break 'batches;
                     }
                 }
+                self.record_last = view.offset;
             }
             self.offsets.end = end.min(records.header().last_offset() + 1);
         }

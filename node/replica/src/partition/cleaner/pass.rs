@@ -88,7 +88,7 @@ pub(super) async fn run(
     let records = compaction.map_or(0, |_| checkpoint.next_offset.saturating_sub(start));
     let mut map = KeyMap::new(start, records).map_err(|_| CleanError::NoMemory)?;
     if let Some(compaction) = compaction {
-        let end = partition.compactable_end(&view, compaction).await?;
+        let end = partition.new_records(&view, &sealed, compaction).await?.closed_end;
         map = pass.map_keys(map, end.min(checkpoint.next_offset)).await?;
         result.compacted_end = map.offsets.end;
         // Records that this pass does not compact stay in the log, unless an erasure needs them.

@@ -177,7 +177,9 @@ impl Rewriter {
         let is_removed = offset < self.sealed.log_start.max(self.sealed.erased.end_of(key))
             || key.is_some_and(|key| self.map.supersedes(key, offset))
             || facts.compacted_ms.is_some_and(|ms| ms < self.expired_ms);
-        if key.is_some() && found.record.value.is_none() && self.map.offsets.contains(&offset) {
+        // A tombstone's time begins once a record follows it. Readers that load a table wait for
+        // the record before the end offset, which Kafka never removes.
+        if key.is_some() && found.record.value.is_none() && offset < self.map.record_last {
             facts.compacted_ms.get_or_insert(self.now_ms);
         }
         (!is_removed).then_some(facts)

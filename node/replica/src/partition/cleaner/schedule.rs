@@ -10,6 +10,16 @@ use super::{CleanPolicy, PassKind};
 use crate::partition::{BatchReadError, Partition, PartitionView};
 use node_runtime::limits;
 
+/// The records that no pass has compacted yet.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NewRecords {
+    /// The records from here on wait, as in Kafka's active segment, also during a pass that runs
+    /// for tombstones or an erasure.
+    pub(super) closed_end: u64,
+    /// Those before it are worth a pass.
+    is_due: bool,
+}
+
 impl Partition {
     /// Whether this leader should run a pass of that kind now.
     pub async fn needs_pass(
@@ -37,16 +47,38 @@ impl Partition {
         }
     }
 
-    /// The end of the records that are old enough to be compacted.
-    pub(super) async fn compactable_end(
+    /// Decides how much of the records after the last compaction a pass may compact.
+    pub(super) async fn new_records(
         &self,
         view: &PartitionView,
-        Compaction { lag_ms_min, .. }: Compaction,
-    ) -> Result<u64, BatchReadError> {
-        if lag_ms_min == 0 {
+        Sealed { last_pass: last, .. }: &Sealed,
+        compaction: Compaction,
+    ) -> Result<NewRecords, BatchReadError> {
+        let start = last.compacted_end.max(view.log_start);
+        let waiting = NewRecords { closed_end: start, is_due: false };
+        if start >= view.stable_offset {
+            return Ok(waiting);
+        }
+        let age_ms = self.age_ms(start).await?;
+        let end = self.old_end(view, compaction.lag_ms_min).await?;
+        // An estimate, for which all new records have one size.
+        let part = end.saturating_sub(start) as f64 / (view.high_watermark - start) as f64;
+        let dirty = part * view.bytes_kept.saturating_sub(last.compacted_bytes) as f64;
+        let is_late = age_ms >= compaction.lag_ms_max;
+        let is_closed = dirty >= compaction.segment_bytes as f64 || age_ms >= compaction.segment_ms;
+        let is_dirty = dirty >= compaction.dirty_ratio_min * (dirty + last.compacted_bytes as f64);
+        if end <= start || !(is_late || is_closed) {
+            return Ok(waiting);
+        }
+        Ok(NewRecords { closed_end: end, is_due: is_late || is_dirty })
+    }
+
+    /// The end of the records that are at least this old.
+    async fn old_end(&self, view: &PartitionView, age_ms: u64) -> Result<u64, BatchReadError> {
+        if age_ms == 0 {
             return Ok(view.stable_offset);
         }
-        let old_ms = self.context.clock.now_ms().saturating_sub(lag_ms_min);
+        let old_ms = self.context.clock.now_ms().saturating_sub(age_ms);
         self.reader
             .first_entry_where(view.log_start, view.stable_offset, move |it| it.time_ms > old_ms)
             .await
@@ -83,28 +115,12 @@ impl Partition {
     async fn needs_compaction(
         &self,
         view: &PartitionView,
-        Sealed { last_pass: last, .. }: &Sealed,
+        sealed: &Sealed,
         compaction: Compaction,
     ) -> Result<bool, BatchReadError> {
-        let now_ms = self.context.clock.now_ms();
-        if last
-            .tombstone_ms
-            .is_some_and(|ms| ms.saturating_add(compaction.delete_retention_ms) < now_ms)
-        {
-            return Ok(true);
-        }
-        let start = last.compacted_end.max(view.log_start);
-        if start >= view.stable_offset {
-            return Ok(false);
-        }
-        let age_ms = self.age_ms(start).await?;
-        let end = self.compactable_end(view, compaction).await?;
-        // An estimate, for which all new records have one size.
-        let part = end.saturating_sub(start) as f64 / (view.high_watermark - start) as f64;
-        let dirty = part * view.bytes_kept.saturating_sub(last.compacted_bytes) as f64;
-        let is_closed = dirty >= compaction.segment_bytes as f64 || age_ms >= compaction.segment_ms;
-        let is_dirty = dirty >= compaction.dirty_ratio_min * (dirty + last.compacted_bytes as f64);
-        Ok(start < end && (age_ms >= compaction.lag_ms_max || (is_closed && is_dirty)))
+        let expired_ms = self.context.clock.now_ms().saturating_sub(compaction.delete_retention_ms);
+        Ok(sealed.last_pass.tombstone_ms.is_some_and(|ms| ms < expired_ms)
+            || self.new_records(view, sealed, compaction).await?.is_due)
     }
 
     async fn age_ms(&self, offset: u64) -> Result<u64, BatchReadError> {

@@ -71,20 +71,21 @@ impl Cleaned {
         let now_ms = self.fixture.now_ms();
         let old = Vec::from_iter(self.kept(0).filter(|it| it.entry_time_ms + lag_ms_min <= now_ms));
         let newest = BTreeMap::from_iter(old.iter().map(|it| (&it.record.key, it.offset)));
+        let last = old.last().map(|it| it.offset);
         let keyed = old.iter().filter(|it| it.record.key.is_some());
         let verdicts = Vec::from_iter(
             keyed.map(|it| (it.offset, newest[&it.record.key], it.record.value.is_none())),
         );
         for (offset, newest, is_tombstone) in verdicts {
             self.removed.extend((offset < newest).then_some(offset));
-            if is_tombstone {
+            if is_tombstone && Some(offset) != last {
                 self.tombstones.entry(offset).or_insert(now_ms);
             }
         }
         let expired =
             self.tombstones.iter().filter(|(_, ms)| **ms + COMPACTION.delete_retention_ms < now_ms);
         self.removed.extend(expired.map(|(offset, _)| *offset));
-        let policy = self.policy(Some(Compaction { lag_ms_min, ..COMPACTION }));
+        let policy = self.policy(Some(Compaction { lag_ms_min, segment_ms: 0, ..COMPACTION }));
         self.fixture.partition.clean(PassKind::Full, &policy).await
     }
 
@@ -326,6 +327,50 @@ async fn a_pass_is_due_by_size_ratio_and_lag_and_retention_drops_its_blocks() {
         assert_eq!(partition.view().log_start, log_start);
     }
     assert_eq!(partition.view().bytes_kept, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_last_record_stays_as_a_tombstone_until_another_follows_or_it_is_erased() {
+    let mut cleaned = Cleaned::start(TopicConfig::default()).await;
+    let tombstone =
+        |key: &'static str| Record { key: Some(key.into()), value: None, ..event(0, 0) };
+    for (records, kept) in [(vec![event(0, 1), tombstone("k")], 1), (vec![tombstone("other")], 2)] {
+        cleaned.fixture.append(&[Batch::of(records)]).await;
+        for _ in 0..2 {
+            cleaned.compact(0).await.unwrap();
+            cleaned.fixture.set_clock(cleaned.fixture.now_ms() + 10_000);
+        }
+        assert_eq!(cleaned.fetch_all(0, 1 << 20).await, [kept]);
+        let policy = cleaned.policy(Some(COMPACTION));
+        assert!(!cleaned.fixture.partition.needs_pass(PassKind::Full, &policy).await.unwrap());
+    }
+    cleaned.erase("other".into()).await;
+    cleaned.compact(0).await.unwrap();
+    assert_eq!(cleaned.fetch_all(0, 1 << 20).await, [0; 0]);
+    assert_eq!(cleaned.fixture.partition.removed_erasure_id(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pass_for_a_tombstone_or_an_erasure_leaves_new_updates_until_the_segment_ends() {
+    let mut cleaned = Cleaned::start(TopicConfig::default()).await;
+    let (partition, policy) = (cleaned.fixture.partition.clone(), cleaned.policy(Some(COMPACTION)));
+    let of_key = |key: &'static str| Record { key: Some(key.into()), ..event(0, 1) };
+    let tombstone = Record { value: None, ..of_key("deleted") };
+    cleaned.fixture.append(&[Batch::of([tombstone, of_key("erased")])]).await;
+    cleaned.compact(0).await.unwrap();
+    cleaned.fixture.append(&[Batch::of(vec![event(0, 1); 2])]).await;
+    for (ms, erases, kept) in
+        [(600, false, &[1, 2, 3][..]), (0, true, &[2, 3]), (1_400, false, &[3])]
+    {
+        cleaned.fixture.set_clock(cleaned.fixture.now_ms() + ms);
+        if erases {
+            cleaned.erase("erased".into()).await;
+        }
+        let policy = CleanPolicy { erasure_id_due: 1, ..policy.clone() };
+        assert!(partition.needs_pass(PassKind::Full, &policy).await.unwrap());
+        partition.clean(PassKind::Full, &policy).await.unwrap();
+        assert_eq!(cleaned.fetch_all(0, 1 << 20).await, kept);
+    }
 }
 
 #[tokio::test(start_paused = true)]
