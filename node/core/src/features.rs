@@ -153,6 +153,9 @@ impl FeatureLevel {
     /// The metadata has the state of the backup and of restores, and the lineages of topics. The
     /// tables' commands have times, and remote blocks can become local again.
     pub const BACKUP_RECORD: FeatureLevel = FeatureLevel(10);
+    /// A coordinator's leader chooses the transactional ids that are forgotten, and the cluster has
+    /// `transaction.max.timeout.ms`.
+    pub const TRANSACTION_LIMITS: FeatureLevel = FeatureLevel(10);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

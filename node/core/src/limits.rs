@@ -176,10 +176,12 @@ pub const SALT_BYTES_MAX: usize = 128;
 
 /// Bytes of a transactional id.
 pub const TRANSACTIONAL_ID_BYTES_MAX: usize = 255;
-/// The allowed timeouts of a Kafka transaction. Flink asks for the maximum by default.
-pub const TRANSACTION_TIMEOUT_MS: RangeInclusive<u32> = 1..=60 * 60 * 1_000;
 /// Transactional ids that one coordinator remembers; beyond this, the longest idle one is evicted.
 pub const TRANSACTIONAL_IDS_MAX: usize = 40_000;
+/// The leader keeps this many of them free, so that it chooses which ids are forgotten.
+pub const TRANSACTIONAL_IDS_SPARE: usize = 1_000;
+/// Of the ids that differ only in their numbers, the newest this many are forgotten last.
+pub const TRANSACTIONAL_IDS_ALIKE_KEPT: usize = 1_000;
 /// Transactions of one coordinator that are open or have undelivered markers, and open ones of one
 /// participant. Below [`PRODUCERS_MAX`], so that some producer can always be evicted.
 pub const TRANSACTIONS_ACTIVE_MAX: usize = 8_000;

@@ -1,7 +1,7 @@
 //! This node's static configuration under Kafka's names, for tools that show it. It is read at
 //! startup, so these settings are read-only.
 
-use node_runtime::config::{ListenerConfig, NodeConfig};
+use node_runtime::config::{ListenerConfig, NodeConfig, Security};
 
 /// A setting with its value.
 pub(super) struct BrokerSetting {
@@ -13,7 +13,8 @@ pub(super) struct BrokerSetting {
 }
 
 /// Returns the configured values that have a name in Kafka, and constants that tools look for.
-pub(super) fn of_node(config: &NodeConfig) -> Vec<BrokerSetting> {
+/// `replicas` is the default for new topics.
+pub(super) fn of_node(config: &NodeConfig, replicas: u32) -> Vec<BrokerSetting> {
     let set = |name, value: String, documentation| BrokerSetting {
         name,
         value,
@@ -50,6 +51,16 @@ pub(super) fn of_node(config: &NodeConfig) -> Vec<BrokerSetting> {
         ),
         set("log.dirs", config.data_dir.display().to_string(), "data-dir of the configuration."),
         same("delete.topic.enable", "true", "Topics can be deleted."),
+        same(
+            "default.replication.factor",
+            &replicas.to_string(),
+            "3, or 1 in a cluster of fewer than three nodes.",
+        ),
+        same(
+            "authorizer.class.name",
+            if config.security.mode == Security::Off { "" } else { "quipu" },
+            "Empty unless ACLs apply; see security of the configuration.",
+        ),
     ];
     if let Some(rack) = &config.rack {
         settings.push(set("broker.rack", rack.to_string(), "rack of the configuration."));
@@ -69,7 +80,7 @@ mod tests {
             ..NodeConfig::default()
         };
         let advertised = |config: &NodeConfig| {
-            let settings = of_node(config);
+            let settings = of_node(config, 3);
             let found = settings.into_iter().find(|setting| setting.name == "advertised.listeners");
             found.map(|setting| setting.value)
         };

@@ -215,16 +215,18 @@ fn entries(ctx: &RequestContext, view: &View<'_>, owner: &Owner) -> ApiResult<Ve
         }
     };
     let changeable = view.scope(scope)?;
-    let own = ctx.node_ctx.label;
+    let (own, replicas) = (ctx.node_ctx.label, view.replication_factor_default());
     let configured = match scope {
-        Scope::Node(label) if *label == own => broker_settings::of_node(&ctx.node_ctx.config),
+        Scope::Node(label) if *label == own => {
+            broker_settings::of_node(&ctx.node_ctx.config, replicas)
+        }
         Scope::Node(_) => {
             return Err(ApiError::invalid(format!("this is node {own}; ask {scope}")));
         }
         Scope::Cluster | Scope::Group(_) => Vec::new(),
     };
     let configured = configured.into_iter().map(Entry::of_configuration);
-    Ok(configured.chain(settings::of_scope(scope, changeable)).collect())
+    Ok(configured.chain(settings::of_scope(scope, replicas, changeable)).collect())
 }
 
 fn edit(config: &AlterableConfig) -> ApiResult<Edit> {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use futures::FutureExt as _;
 use kafka_protocol::error::ResponseError;
-use kafka_protocol::messages::{ApiKey, GroupId, TopicName};
+use kafka_protocol::messages::{ApiKey, GroupId, ShareGroupHeartbeatResponse, TopicName};
 use kafka_protocol::protocol::Encodable;
 use node_core::limits::COMMIT_OFFSETS_MAX;
 use tokio::time::Instant;
 
-use super::api::{PendingResponse, Request, RequestError};
+use super::api::{PendingResponse, Request, RequestError, ready};
 use super::{classic_protocol, consumer_protocol, errors, group_admin, group_offsets};
 use node_runtime::limits;
 use node_service::access::{self, Operation};
@@ -144,8 +144,16 @@ pub(super) fn handle(
             let delete = request.decode()?;
             async move { request.respond(&group_admin::delete_offsets(&ctx, delete).await) }.boxed()
         }
+        ApiKey::ShareGroupHeartbeat => ready(request.respond(&no_share_groups())),
         key => return Err(RequestError::Unsupported { key: key as i16, version }),
     })
+}
+
+/// Ends a share consumer. librdkafka waits in silence if the request is not advertised.
+fn no_share_groups() -> ShareGroupHeartbeatResponse {
+    ShareGroupHeartbeatResponse::default()
+        .with_error_code(ResponseError::UnsupportedVersion.code())
+        .with_error_message(Some("this cluster has no share groups; use a consumer group".into()))
 }
 
 /// Returns the error code for a failed group request.

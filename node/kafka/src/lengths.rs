@@ -135,6 +135,12 @@ fn request(walk: &mut Walk<'_>, key: ApiKey, version: i16) -> Walked {
             walk.array(Walk::string)?;
             walk.fixed(1)?;
         }
+        ApiKey::ShareGroupHeartbeat => {
+            walk.strings(2)?;
+            walk.fixed(4)?;
+            walk.string()?;
+            walk.array(Walk::string)?;
+        }
         _ => admin::check(walk, key, version)?,
     }
     walk.tags()

@@ -6,7 +6,7 @@ use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsSynonym,
 };
 use kafka_protocol::protocol::StrBytes;
-use node_core::settings::{Definition, Scope, Settings, Source, TOPIC, Values};
+use node_core::settings::{Definition, REMOVED_IN_KAFKA_4, Scope, Settings, Source, TOPIC, Values};
 use node_core::topic_config::TopicConfig;
 
 use super::broker_settings::BrokerSetting;
@@ -45,14 +45,10 @@ pub(super) struct Entry {
     inherited: Vec<(&'static str, String, i8)>,
 }
 
-/// All settings of a topic.
+/// All settings of a topic. Those that Kafka 4 has removed are shown only where they are set.
 pub(super) fn of_topic(config: &TopicConfig, replicas: u32, cluster: &Settings) -> Vec<Entry> {
     let entry = |definition: &Definition| {
-        let default = match definition.name {
-            // Tools that restart brokers use this to compute how many may be down.
-            "min.insync.replicas" => (replicas / 2 + 1).to_string(),
-            _ => definition.default.to_owned(),
-        };
+        let default = default_of(definition, replicas);
         let (value, source) = match config.kafka_value(definition, cluster) {
             (_, Source::Default) => (default.clone(), Source::Default),
             set => set,
@@ -63,21 +59,25 @@ pub(super) fn of_topic(config: &TopicConfig, replicas: u32, cluster: &Settings) 
         }
         entry
     };
-    TOPIC.iter().map(entry).collect()
+    let is_shown =
+        |entry: &Entry| entry.source == SOURCE_TOPIC || !REMOVED_IN_KAFKA_4.contains(&entry.name);
+    TOPIC.iter().map(entry).filter(is_shown).collect()
 }
 
 /// All settings of a scope. A node also shows the cluster's. The cluster shows only those that were
-/// set, like Kafka's default broker.
-pub(super) fn of_scope(scope: &Scope, settings: &Settings) -> Vec<Entry> {
+/// set, like Kafka's default broker. `replicas` is the default for new topics.
+pub(super) fn of_scope(scope: &Scope, replicas: u32, settings: &Settings) -> Vec<Entry> {
     let (definitions, own) = match scope {
         Scope::Cluster | Scope::Node(_) => (Scope::Cluster.definitions(), SOURCE_BROKER),
         Scope::Group(_) => (scope.definitions(), SOURCE_GROUP),
     };
     let entry = |definition: &Definition| {
+        let default = default_of(definition, replicas);
         let (value, source) = settings.value(scope, definition);
-        let mut entry = Entry::new(definition, value.to_owned(), number(source, own));
+        let value = if source == Source::Default { default.clone() } else { value.to_owned() };
+        let mut entry = Entry::new(definition, value, number(source, own));
         let of_cluster = settings.value(&Scope::Cluster, definition);
-        entry.inherit(definition.name, of_cluster, definition.default.to_owned());
+        entry.inherit(definition.name, of_cluster, default);
         if *scope == Scope::Cluster {
             entry.inherited.truncate(1);
         }
@@ -91,7 +91,9 @@ impl Entry {
     fn new(definition: &Definition, value: String, source: i8) -> Entry {
         let kind = match definition.values {
             Values::Boolean => BOOLEAN,
-            Values::Word(_) | Values::Url | Values::Address | Values::Store => STRING,
+            Values::Word(_) | Values::Url | Values::Address | Values::Store | Values::Version => {
+                STRING
+            }
             Values::Int(..) => INT,
             Values::Long(_) => LONG,
             Values::Ratio => DOUBLE,
@@ -108,7 +110,7 @@ impl Entry {
         let source = if is_set { SOURCE_STATIC } else { SOURCE_DEFAULT };
         let inherited = vec![(name, value.clone(), source)];
         let kind = match name {
-            "node.id" | "broker.id" => INT,
+            "node.id" | "broker.id" | "default.replication.factor" => INT,
             "delete.topic.enable" => BOOLEAN,
             _ => STRING,
         };
@@ -160,10 +162,45 @@ impl Entry {
     }
 }
 
+fn default_of(definition: &Definition, replicas: u32) -> String {
+    match definition.name {
+        // Tools that restart brokers use this to compute how many may be down.
+        "min.insync.replicas" => (replicas / 2 + 1).to_string(),
+        _ => definition.default.to_owned(),
+    }
+}
+
 fn number(source: Source, own: i8) -> i8 {
     match source {
         Source::Own => own,
         Source::Cluster => SOURCE_BROKER_DEFAULT,
         Source::Default => SOURCE_DEFAULT,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use node_core::ids::NodeLabel;
+    use node_core::settings::Edit;
+
+    use super::*;
+
+    fn value(entries: Vec<Entry>, name: &str) -> Option<String> {
+        entries.into_iter().find(|entry| entry.name == name).map(|entry| entry.value)
+    }
+
+    #[test]
+    fn a_node_reports_the_majority_that_appends_wait_for() {
+        let entries = of_scope(&Scope::Node(NodeLabel(1)), 3, &Settings::default());
+        assert_eq!(value(entries, "min.insync.replicas").as_deref(), Some("2"));
+    }
+
+    #[test]
+    fn a_setting_that_kafka_4_has_removed_is_shown_only_where_it_is_set() {
+        let (cluster, name) = (Settings::default(), "message.format.version");
+        let unset = TopicConfig::default();
+        let set = unset.edited(&[Edit::parse(name, "2.8-IV1")], &cluster).unwrap();
+        assert_eq!(value(of_topic(&unset, 3, &cluster), name), None);
+        assert_eq!(value(of_topic(&set, 3, &cluster), name).as_deref(), Some("2.8-IV1"));
     }
 }

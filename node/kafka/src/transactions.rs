@@ -18,16 +18,18 @@ use kafka_protocol::messages::{
     AddPartitionsToTxnResponse, ApiKey, EndTxnRequest, EndTxnResponse, InitProducerIdRequest,
     OffsetCommitRequest, ProducerId, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
-use node_core::limits::TRANSACTION_TIMEOUT_MS;
+use node_core::metadata::MetadataState;
 use node_core::transactions::{Decision, KafkaAction, Outcome, Refusal, Session};
+use tokio::time::Instant;
 
 use super::api::{PendingResponse, Request, RequestError};
 use super::groups::allowed_partitions;
 use super::{admin, errors, group_offsets, transaction_admin};
+use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
 use node_service::transactions::{self, TransactionalWrite};
-use node_service::{ApiResult, RequestContext, names};
+use node_service::{ApiResult, RequestContext, names, route};
 
 /// From this version on, EndTxn raises the epoch and TxnOffsetCommit enlists its group.
 const KIP_890_PART_2: i16 = 5;
@@ -78,14 +80,23 @@ pub(super) async fn init(
     version: i16,
 ) -> Result<(ProducerId, i16), ResponseError> {
     let timeout_ms = u32::try_from(request.transaction_timeout_ms).unwrap_or(0);
-    if !TRANSACTION_TIMEOUT_MS.contains(&timeout_ms) {
+    let refused = |error| errors::of_transaction(error, version >= 4);
+    if timeout_ms == 0 || !allows_timeout(ctx, timeout_ms).await.map_err(refused)? {
         return Err(ResponseError::InvalidTransactionTimeout);
     }
     // A new producer of @platformatic/kafka sends id 0 instead of -1. Allocated ids begin at 1.
     let own = Session::new(request.producer_id.0, request.producer_epoch)
         .filter(|session| session.producer.0 != 0);
-    let result = execute(ctx, id, KafkaAction::Init { timeout_ms, own }).await;
-    result.map_err(|error| errors::of_transaction(error, version >= 4))
+    execute(ctx, id, KafkaAction::Init { timeout_ms, own }).await.map_err(refused)
+}
+
+/// A refusal ends the producer, so it needs current metadata: the limit may just have been raised.
+async fn allows_timeout(ctx: &RequestContext, timeout_ms: u32) -> ApiResult<bool> {
+    let allows = |metadata: Arc<MetadataState>| {
+        u64::from(timeout_ms) <= metadata.settings().transaction_timeout_ms_max()
+    };
+    let (node, deadline) = (ctx.cluster_node()?, Instant::now() + limits::CALL_WITHIN);
+    Ok(allows(node.metadata()) || allows(route::fresh_metadata(&node, deadline).await?))
 }
 
 pub(super) fn session_out(Session { producer, epoch }: Session) -> (ProducerId, i16) {

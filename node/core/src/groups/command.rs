@@ -248,6 +248,11 @@ impl GroupCommand {
             | GroupCommand::KafkaHeartbeat(_) => FeatureLevel::KAFKA,
             GroupCommand::Restore(_) => FeatureLevel::BACKUP_RECORD,
             GroupCommand::TopicsRead { .. } => FeatureLevel::TOPICS_GROW,
+            GroupCommand::Transactions { commands, .. }
+                if commands.iter().any(Command::forgets) =>
+            {
+                FeatureLevel::TRANSACTION_LIMITS
+            }
             GroupCommand::Transactions { .. } | GroupCommand::Stage(_) => {
                 FeatureLevel::TRANSACTIONS
             }

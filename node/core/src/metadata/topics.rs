@@ -198,6 +198,12 @@ impl MetadataState {
         u32::try_from(nodes).expect("at most NODES_MAX nodes")
     }
 
+    /// The replicas of a new topic that asks for no number.
+    #[must_use]
+    pub fn replication_factor_default(&self) -> u32 {
+        self.replicas_of_new(0).unwrap_or(1)
+    }
+
     /// Resolves the requested replication factor of a new topic.
     fn replicas_of_new(&self, wanted: u32) -> Result<u32, MetadataOutcome> {
         replication_factor(wanted, self.nodes_for_new(), self.level).map_err(|refused| {

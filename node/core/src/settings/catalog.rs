@@ -3,7 +3,9 @@
 //! docs/settings.md lists them, and says which defaults and bounds differ from Kafka's and why.
 
 use super::Definition;
-use super::Values::{self, Address, Boolean, Int, Long, Ratio, Replicas, Store, Url, Word, Words};
+use super::Values::{
+    self, Address, Boolean, Int, Long, Ratio, Replicas, Store, Url, Version, Word, Words,
+};
 use crate::limits::{SESSION_MS, TOPIC_PARTITIONS_MAX};
 use crate::topic_config::{MAX_BATCH_BYTES_MAX, Setting, TIMESTAMP_TYPES};
 
@@ -55,10 +57,10 @@ pub const TOPIC: &[Definition] = &[
         .default_from("max.decompressed.message.bytes"),
     stored("segment.bytes", "1073741824", Int(14, INT_MAX))
         .default_from("log.segment.bytes")
-        .effect("Compaction waits for this many new bytes, at most checkpoint.bytes."),
+        .effect("Compaction waits for this many new bytes, or for segment.ms."),
     stored("segment.ms", "604800000", Long(1))
         .default_from("log.roll.ms")
-        .effect("Compaction waits this long for them, at most checkpoint.ms."),
+        .effect("Compaction waits until a new record is this old, or for segment.bytes."),
     stored("segment.jitter.ms", "0", Long(0)).default_from("log.roll.jitter.ms"),
     stored("segment.index.bytes", "10485760", Int(4, INT_MAX))
         .default_from("log.index.size.max.bytes"),
@@ -95,7 +97,20 @@ pub const TOPIC: &[Definition] = &[
         .default_from("log.local.retention.bytes")
         .effect("How many bytes of such a partition the nodes keep; -2: all that it has."),
     stored("errors.deadletterqueue.group.enable", "false", Boolean),
+    TIMESTAMP_DIFFERENCE,
+    FORMAT_VERSION,
+    DOWNCONVERSION,
 ];
+
+pub(crate) const TIMESTAMP_DIFFERENCE: Definition =
+    stored("message.timestamp.difference.max.ms", LONG_MAX, Long(0))
+        .effect("The value of message.timestamp.before.max.ms and after.max.ms, unless set.");
+const FORMAT_VERSION: Definition = stored("message.format.version", "3.0-IV1", Version);
+const DOWNCONVERSION: Definition = stored("message.downconversion.enable", "true", Boolean);
+
+/// The settings of topics that Kafka 2 and 3 have, and Kafka 4 has removed.
+pub const REMOVED_IN_KAFKA_4: [&str; 3] =
+    [TIMESTAMP_DIFFERENCE.name, FORMAT_VERSION.name, DOWNCONVERSION.name];
 
 pub(super) const AUTO_CREATE_TOPICS: Definition =
     stored("auto.create.topics.enable", "true", Boolean)
@@ -105,6 +120,10 @@ pub(super) const PARTITIONS: Definition = stored("num.partitions", "1", Int(1, 4
 pub(super) const OFFSETS_RETENTION: Definition =
     stored("offsets.retention.minutes", "-1", Int(1, INT_MAX))
         .effect("How long a group without members keeps its offsets; -1: for ever.");
+/// The default is what Flink asks for by default.
+pub(super) const TRANSACTION_TIMEOUT: Definition =
+    stored("transaction.max.timeout.ms", "3600000", Int(1, INT_MAX))
+        .effect("The longest transaction.timeout.ms that a producer may ask for.");
 pub(super) const SCHEMA_REGISTRY: Definition = stored("schema.registry.url", "", Url)
     .effect("The schema registry by which nodes read Avro and Protobuf values.");
 pub(super) const SQL_ADDRESS: Definition = stored("sql.address", "", Address)
@@ -133,6 +152,7 @@ pub(super) const CLUSTER: &[Definition] = &[
     AUTO_CREATE_TOPICS,
     PARTITIONS,
     OFFSETS_RETENTION,
+    TRANSACTION_TIMEOUT,
     SCHEMA_REGISTRY,
     SQL_ADDRESS,
     LATENCY_MODE,

@@ -47,6 +47,8 @@ pub enum Values {
     Address,
     /// The URL of an object store without a login, an absolute path, or nothing.
     Store,
+    /// A version of Kafka, such as `2.8` or `0.10.2-IV0`.
+    Version,
 }
 
 /// Where a value comes from.
@@ -185,10 +187,9 @@ impl Definition {
             Values::Url => (text.is_empty() || is_url(text)).then(|| text.to_owned()),
             Values::Address => (text.is_empty() || is_address(text)).then(|| text.to_owned()),
             Values::Store => (text.is_empty() || is_store(text)).then(|| text.to_owned()),
+            Values::Version => is_version(text).then(|| text.to_owned()),
             Values::Replicas if text == "*" => Some(text.to_owned()),
             Values::Replicas => list(&|item| {
-                let is_number =
-                    |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
                 item.split_once(':').is_some_and(|(a, b)| is_number(a) && is_number(b))
             }),
         }
@@ -217,6 +218,7 @@ impl Definition {
             Values::Word(words) => format!("one of {}", words.join(", ")),
             Values::Words(words) => format!("a list of {}", words.join(" and ")),
             Values::Replicas => "a list of PARTITION:NODE, or *".to_owned(),
+            Values::Version => "a version of Kafka, such as 2.8-IV1".to_owned(),
             Values::Address => "one HOST:PORT, such as sql.example:5433".to_owned(),
             Values::Store => "s3://BUCKET/FOLDER, gs://BUCKET/FOLDER, az://CONTAINER/FOLDER or an \
                               absolute path; credentials belong into each node's environment"
@@ -233,6 +235,15 @@ fn is_address(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && host.bytes().all(is_allowed) && port.parse::<NonZeroU16>().is_ok()
     })
+}
+
+fn is_number(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn is_version(text: &str) -> bool {
+    let (release, revision) = text.split_once("-IV").unwrap_or((text, "0"));
+    release.contains('.') && release.split('.').chain([revision]).all(is_number)
 }
 
 fn is_store(text: &str) -> bool {
@@ -288,6 +299,10 @@ mod tests {
             ("retention.bytes", "-2", Some("-2")),
             ("max.message.bytes", "32MiB", Some("33554432")),
             ("max.message.bytes", "33554433", None),
+            ("message.format.version", "0.10.2-IV0", Some("0.10.2-IV0")),
+            ("message.format.version", "2.8", Some("2.8")),
+            ("message.format.version", "2.8-", None),
+            ("message.downconversion.enable", "False", Some("false")),
             ("preallocate", "TRUE", Some("true")),
             ("preallocate", "yes", None),
             ("min.cleanable.dirty.ratio", "1", Some("1.0")),

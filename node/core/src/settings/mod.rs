@@ -14,12 +14,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-pub use self::catalog::TOPIC;
+pub(crate) use self::catalog::TIMESTAMP_DIFFERENCE;
 use self::catalog::{
     AUTO_CREATE_TOPICS, BACKUP_INTERVAL, BACKUP_WINDOW, CLUSTER, ERASE_WITHIN, GROUP,
     GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT, LATENCY_MODE, NODE, OBJECT_STORE,
     OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY, SCRUB_INTERVAL, SCRUB_RATE, SQL_ADDRESS,
+    TRANSACTION_TIMEOUT,
 };
+pub use self::catalog::{REMOVED_IN_KAFKA_4, TOPIC};
 pub use self::definition::{Definition, Edit, EditKind, Source, Values};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{GroupName, NodeLabel};
@@ -64,6 +66,12 @@ impl Overrides {
     #[must_use]
     pub fn has_schema_registry(&self) -> bool {
         self.get(SCHEMA_REGISTRY.name).is_some_and(|url| !url.is_empty())
+    }
+
+    /// Whether these settings of the cluster change the limit of transactions' timeouts.
+    #[must_use]
+    pub fn has_transaction_timeout(&self) -> bool {
+        self.get(TRANSACTION_TIMEOUT.name).is_some()
     }
 
     /// The URL of the object store that these settings of the cluster name.
@@ -187,6 +195,12 @@ impl Settings {
     #[must_use]
     pub fn offsets_retention_ms(&self) -> Option<u64> {
         self.number(&Scope::Cluster, &OFFSETS_RETENTION).map(|minutes| u64::from(minutes) * 60_000)
+    }
+
+    /// The longest timeout that a producer may ask for its transactions.
+    #[must_use]
+    pub fn transaction_timeout_ms_max(&self) -> u64 {
+        self.long(&TRANSACTION_TIMEOUT)
     }
 
     /// Whether admission control only reports what it would hold back.

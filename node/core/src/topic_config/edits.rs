@@ -4,7 +4,7 @@ use super::compaction::PROOFS;
 use super::latency::LATENCY_P99;
 use super::{ConfigChange, ConfigError, Partitioner, Setting, TopicConfig, event_format_setting};
 use crate::features::FeatureLevel;
-use crate::settings::{Definition, Edit, EditKind, Settings, Source};
+use crate::settings::{Definition, Edit, EditKind, Settings, Source, TIMESTAMP_DIFFERENCE};
 
 impl TopicConfig {
     /// The settings of a new topic in a cluster at `level`: the cluster's defaults, edited.
@@ -61,6 +61,7 @@ impl TopicConfig {
     }
 
     fn edit(&mut self, edits: &[Edit], cluster: &Settings) -> Result<(), ConfigError> {
+        let had_difference = self.overrides.get(TIMESTAMP_DIFFERENCE.name).is_some();
         for edit in edits {
             if let Some(definition) = Definition::of_topic(&edit.name) {
                 self.edit_kafka(definition, edit, cluster)?;
@@ -74,6 +75,9 @@ impl TopicConfig {
                 self.edit_own(Setting::from_name(&edit.name)?, edit, cluster)?;
             }
         }
+        if had_difference || self.overrides.get(TIMESTAMP_DIFFERENCE.name).is_some() {
+            self.follow_timestamp_difference(cluster);
+        }
         let lag = |name| self.overrides.get(name).and_then(|ms| ms.parse::<i64>().ok());
         let lags = lag("min.compaction.lag.ms").zip(lag("max.compaction.lag.ms"));
         if lags.is_some_and(|(least, most)| least > most) {
@@ -81,6 +85,19 @@ impl TopicConfig {
             return Err(ConfigError::Conflict { reason });
         }
         Ok(())
+    }
+
+    /// As in Kafka 3, the older setting gives both bounds that are not set themselves.
+    fn follow_timestamp_difference(&mut self, cluster: &Settings) {
+        for setting in [Setting::TimestampBeforeMaxMs, Setting::TimestampAfterMaxMs] {
+            if self.overrides.get(setting.name()).is_none() {
+                let difference = self.overrides.get(TIMESTAMP_DIFFERENCE.name);
+                self.set(match difference.and_then(|text| setting.nearest(text)) {
+                    Some(value) => ConfigChange { setting, value },
+                    None => default_of(setting, cluster),
+                });
+            }
+        }
     }
 
     fn edit_kafka(
@@ -199,6 +216,29 @@ mod tests {
         let config = config.edited(&edits(&[("max.batch.bytes", "1KiB")]), &cluster).unwrap();
         let definition = Definition::of_topic("max.message.bytes").unwrap();
         assert_eq!(config.kafka_value(definition, &cluster), ("1024".to_owned(), Source::Own));
+    }
+
+    #[test]
+    fn the_timestamp_difference_of_kafka_3_gives_the_bounds_that_are_not_set() {
+        let (cluster, difference) = (Settings::default(), TIMESTAMP_DIFFERENCE.name);
+        let mut config = created(&[(difference, "5")], &cluster);
+        let (after, no_limit) = ("message.timestamp.after.max.ms", i64::MAX.unsigned_abs());
+        for (edit, bounds) in [
+            ((after, "7"), (5, 7)),
+            ((after, ""), (5, 5)),
+            ((difference, ""), (no_limit, no_limit)),
+        ] {
+            config = config.edited(&edits(&[edit]), &cluster).unwrap();
+            assert_eq!((config.timestamps.before_max_ms, config.timestamps.after_max_ms), bounds);
+        }
+    }
+
+    #[test]
+    fn compaction_waits_for_the_segment_settings_that_are_reported() {
+        let (cluster, policy) = (Settings::default(), edits(&[("cleanup.policy", "compact")]));
+        let config = TopicConfig::of_new_topic(&policy, &cluster, FeatureLevel::BLOCKS).unwrap();
+        let compaction = config.compaction(&cluster).unwrap();
+        assert_eq!((compaction.segment_ms, compaction.segment_bytes), (604_800_000, 1 << 30));
     }
 
     #[test]

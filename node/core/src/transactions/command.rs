@@ -47,6 +47,11 @@ pub enum KafkaAction {
     Expire {
         only: Option<(Session, u64)>,
     },
+    /// Removes the id, unless it was used after it had this session and number.
+    Forget {
+        session: Session,
+        number: u64,
+    },
 }
 
 /// What is done with one transaction.
@@ -112,6 +117,10 @@ impl Command {
             Command::Kafka { id, .. } => Owner::Kafka(id.clone()),
             Command::Named(transaction, _) => transaction.owner(),
         }
+    }
+
+    pub(crate) fn forgets(&self) -> bool {
+        matches!(self, Command::Kafka { action: KafkaAction::Forget { .. }, .. })
     }
 
     #[must_use]
@@ -187,6 +196,11 @@ impl KafkaAction {
                     writer.u64(number);
                 });
             }
+            KafkaAction::Forget { session, number } => {
+                writer.u8(6);
+                session.write(writer);
+                writer.u64(*number);
+            }
         }
     }
 
@@ -211,6 +225,7 @@ impl KafkaAction {
             5 => KafkaAction::Expire {
                 only: reader.option(|reader| Ok((Session::read(reader)?, reader.u64()?)))?,
             },
+            6 => KafkaAction::Forget { session: Session::read(reader)?, number: reader.u64()? },
             kind => return Err(reader.unknown_kind(kind)),
         })
     }

@@ -69,6 +69,7 @@ impl TransactionTable {
                 self.active.add(&transaction, None, participants, time)?;
                 return Ok(Outcome::Open { number: transaction.number });
             }
+            KafkaAction::Forget { session, number } => return self.forget(id, session, number),
             KafkaAction::Init { timeout_ms, own } => self.init(id, timeout_ms, own, spare)?,
             KafkaAction::End { session, decision, raises_epoch } => {
                 self.end(id, session, decision, raises_epoch, spare)?
@@ -159,7 +160,7 @@ impl TransactionTable {
     }
 
     /// The id's producer, if `session` is its current one.
-    fn producer_in(
+    pub(super) fn producer_in(
         &self,
         id: &TransactionalId,
         session: Session,

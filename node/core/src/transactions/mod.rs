@@ -6,10 +6,12 @@
 //!
 //! - here: the table, and the transactions that are not complete yet;
 //! - `kafka`: transactional ids; `atomic`: atomic appends; `recent`: which of them are remembered;
+//! - `eviction`: which transactional ids make room for new ones;
 //! - `name`: how a transaction is identified; `command`, `snapshot`: encodings.
 
 mod atomic;
 mod command;
+mod eviction;
 mod kafka;
 mod name;
 mod recent;

@@ -29,15 +29,28 @@ impl<K: Ord + Clone, V> Recent<K, V> {
         self.rows.iter().map(|(key, (_, row))| (key, row))
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    pub(crate) fn newest_first(&self) -> impl Iterator<Item = (&K, &V)> {
+        self.by_write.values().rev().map(|key| (key, &self.rows[key].1))
+    }
+
+    pub(crate) fn evict(&mut self, key: &K) {
+        if let Some((write, _)) = self.rows.remove(key) {
+            self.by_write.remove(&write);
+            self.evicted_last = self.evicted_last.max(write);
+        }
+    }
+
     /// Writes a row. Beyond `rows_max`, evicts the oldest one that is not pinned.
     pub(crate) fn put(&mut self, key: K, row: V, rows_max: usize, is_pinned: impl Fn(&K) -> bool) {
         self.insert(self.write_last() + 1, key, row);
         if self.rows.len() > rows_max
-            && let Some((&write, key)) = self.by_write.iter().find(|(_, key)| !is_pinned(key))
+            && let Some(key) = self.by_write.values().find(|key| !is_pinned(key)).cloned()
         {
-            self.rows.remove(key);
-            self.by_write.remove(&write);
-            self.evicted_last = self.evicted_last.max(write);
+            self.evict(&key);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use node_core::groups::{GroupCommand, GroupOutcome, GroupTable};
 use node_core::ids::{GroupId, ProducerId};
-use node_core::limits::PRODUCERS_MAX;
+use node_core::limits::{PRODUCERS_MAX, TRANSACTIONAL_IDS_MAX};
 use node_core::partition::{
     Append, AppendBatch, BatchOutcome, CheckpointLimits, PartitionState, TransactionStep,
 };
@@ -110,6 +110,53 @@ fn a_session_that_has_begun_a_transaction_is_not_given_out_again() {
         execute(table, kafka(action, 1)).unwrap();
         assert_eq!(execute(table, init()), Err(Refusal::Fenced));
     }
+}
+
+/// Gives each id a producer and an ended transaction, and forgets ids as a leader does.
+fn use_ids(table: &mut GroupTable, ids: impl IntoIterator<Item = String>) {
+    for id in ids {
+        let of_id =
+            |action| Command::Kafka { id: id.parse().unwrap(), action, spare: Some(ProducerId(1)) };
+        let (session, decision) = (session(1, 0), Decision::Abort);
+        execute(table, of_id(KafkaAction::Init { timeout_ms: 1, own: None })).unwrap();
+        execute(table, of_id(KafkaAction::End { session, decision, raises_epoch: true })).unwrap();
+        if table.transactions().excess_id_count() > 0 {
+            for command in table.transactions().evictions() {
+                execute(table, command).unwrap();
+            }
+        }
+    }
+}
+
+#[test]
+fn ids_that_differ_only_in_numbers_push_out_each_other_and_no_idle_producer() {
+    let table = &mut GroupTable::default();
+    use_ids(table, ["billing-1", "billing-2"].map(str::to_owned));
+    use_ids(table, (0..TRANSACTIONAL_IDS_MAX).map(|at| format!("flink-{}-{}", at % 100, at / 100)));
+    let is_known = |id: &str| table.transactions().producer(&id.parse().unwrap()).is_some();
+    let known = ["billing-1", "billing-2", "flink-0-0", "flink-99-399"].map(is_known);
+    assert_eq!(known, [true, true, false, true]);
+}
+
+#[test]
+fn an_id_that_was_used_after_it_was_chosen_is_not_forgotten() {
+    let table = &mut GroupTable::default();
+    let (session, participant) = (session(1, 0), GroupId(9));
+    execute(table, kafka(KafkaAction::Init { timeout_ms: 1, own: None }, 1)).unwrap();
+    let stale = table.transactions().evictions().remove(0);
+    execute(table, kafka(KafkaAction::Enlist { session, participants: vec![participant] }, 1))
+        .unwrap();
+    assert_eq!(execute(table, stale.clone()), Err(Refusal::InvalidState));
+    assert_eq!(table.transactions().evictions(), []);
+
+    let commit = KafkaAction::End { session, decision: Decision::Commit, raises_epoch: false };
+    execute(table, kafka(commit, 1)).unwrap();
+    let transaction = table.transactions().active().keys().next().unwrap().clone();
+    execute(table, Command::Named(transaction, Action::Delivered(participant))).unwrap();
+    assert_eq!(execute(table, stale), Err(Refusal::InvalidState));
+    let fresh = table.transactions().evictions().remove(0);
+    assert_eq!(execute(table, fresh), Ok(Outcome::Done));
+    assert_eq!(table.transactions().producers().count(), 0);
 }
 
 #[test]

@@ -42,6 +42,7 @@ pub(crate) fn decode(key: ApiKey, version: i16, body: Bytes) {
         ApiKey::DescribeCluster => one::<DescribeClusterRequest>(version, body),
         ApiKey::ConsumerGroupHeartbeat => one::<ConsumerGroupHeartbeatRequest>(version, body),
         ApiKey::ConsumerGroupDescribe => one::<ConsumerGroupDescribeRequest>(version, body),
+        ApiKey::ShareGroupHeartbeat => one::<ShareGroupHeartbeatRequest>(version, body),
         ApiKey::SaslHandshake => one::<SaslHandshakeRequest>(version, body),
         ApiKey::SaslAuthenticate => one::<SaslAuthenticateRequest>(version, body),
         ApiKey::DescribeAcls => one::<DescribeAclsRequest>(version, body),

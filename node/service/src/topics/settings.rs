@@ -74,6 +74,11 @@ impl<'a> View<'a> {
         Ok(self.metadata.settings())
     }
 
+    /// The replicas of a new topic that asks for no number.
+    pub fn replication_factor_default(&self) -> u32 {
+        self.metadata.replication_factor_default()
+    }
+
     /// Lists the topics, the nodes, and the groups that have settings.
     pub fn owners(&self) -> Result<Vec<Owner>, ApiError> {
         let settings = self.scope(&Scope::Cluster)?;
@@ -283,6 +288,9 @@ fn plan_scope(
     }
     if overrides.object_store().is_some() && metadata.level() < FeatureLevel::OBJECT_STORE {
         return Err(ApiError::level_too_low(FeatureLevel::OBJECT_STORE));
+    }
+    if overrides.has_transaction_timeout() && metadata.level() < FeatureLevel::TRANSACTION_LIMITS {
+        return Err(ApiError::level_too_low(FeatureLevel::TRANSACTION_LIMITS));
     }
     let is_changed = overrides != expected;
     let configure = Configure { scope: scope.clone(), expected, overrides };

@@ -115,6 +115,11 @@ async fn check_api(client: &mut Client, api: i16, version: i16) {
             let unknown = ResponseError::UnknownTopicOrPartition.code();
             assert_eq!(response.responses[0].error_code, unknown);
         }
+        ApiKey::ShareGroupHeartbeat => {
+            let request = kafka_protocol::messages::ShareGroupHeartbeatRequest::default();
+            let response = client.call(version, &request).await;
+            assert_eq!(response.error_code, ResponseError::UnsupportedVersion.code());
+        }
         key @ (ApiKey::CreatePartitions | ApiKey::DeleteRecords | ApiKey::OffsetDelete) => {
             crate::kafka::partitions::check_api(client, key, version).await;
         }

@@ -76,3 +76,11 @@ fn a_coordinators_transactions_have_their_golden_bytes() {
     is_golden("groups-with-transactions", &table.encode_snapshot());
     assert_eq!(GroupTable::decode_snapshot(table.encode_snapshot()), Ok(table));
 }
+
+#[test]
+fn forgetting_an_id_has_its_golden_bytes_and_needs_level_10() {
+    let commands = vec![kafka(KafkaAction::Forget { session: session(7, 1), number: 2 }, 7)];
+    let entry = GroupCommand::Transactions { commands, time: TIME };
+    is_golden("forget-transactional-id", &entry.encode());
+    assert_eq!(entry.known_since(), FeatureLevel(10));
+}

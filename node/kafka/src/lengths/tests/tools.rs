@@ -88,6 +88,10 @@ pub(super) fn example(key: ApiKey, version: i16) -> Bytes {
             |id| id.0 = text("id")
         ),
         ApiKey::AddOffsetsToTxn => encoded(&m::AddOffsetsToTxnRequest::default(), version),
+        ApiKey::ShareGroupHeartbeat => {
+            let request = m::ShareGroupHeartbeatRequest::default().with_rack_id(Some(text("a")));
+            encoded(&request.with_subscribed_topic_names(Some(vec![name(); 2])), version)
+        }
         ApiKey::EndTxn => encoded(&m::EndTxnRequest::default(), version),
         other => access::example(other, version),
     }

@@ -1,13 +1,14 @@
 //! The leader of a transaction coordinator: logs commands, delivers markers, and aborts
 //! transactions that time out. It acts only on applied state, so a new leader simply continues.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
+use node_core::features::FeatureLevel;
 use node_core::groups::{GroupCommand, GroupOutcome, GroupTable};
 use node_core::ids::GroupId;
 use node_core::limits::TRANSACTION_COMMANDS_MAX;
@@ -42,6 +43,8 @@ struct Leader {
     delivered: BTreeSet<Marker>,
     /// When each open transaction times out.
     deadlines: BTreeMap<Transaction, Instant>,
+    /// The commands that forget the next transactional ids.
+    evictions: VecDeque<Command>,
 }
 
 #[derive(Default)]
@@ -76,6 +79,7 @@ pub(super) async fn run(
         marker_permits: Arc::new(Semaphore::new(limits::MARKERS_IN_FLIGHT_MAX)),
         delivered: BTreeSet::new(),
         deadlines: BTreeMap::new(),
+        evictions: VecDeque::new(),
     };
     if zoo::is(Bug::MarkersNotResumed) {
         for (name, active) in leader.table.read().transactions().active() {
@@ -107,12 +111,14 @@ impl Leader {
     fn propose(&mut self, mut requests: Vec<Request>) {
         // A caller that has given up may have repeated its command elsewhere since.
         requests.retain(|(_, reply)| !reply.is_closed());
-        let room = TRANSACTION_COMMANDS_MAX - requests.len();
+        let evictions = self.next_evictions(requests.len());
+        let room = TRANSACTION_COMMANDS_MAX - requests.len() - evictions.len();
         let markers = Vec::from_iter(self.delivered.iter().take(room).cloned());
         let delivered =
             |(name, group): &Marker| Command::Named(name.clone(), Action::Delivered(*group));
         let requested = requests.iter().map(|(command, _)| command.clone());
-        let commands = markers.iter().map(delivered).chain(requested).collect();
+        let own_count = markers.len() + evictions.len();
+        let commands = markers.iter().map(delivered).chain(evictions).chain(requested).collect();
         let time = EntryTime::from_ms(self.node.clock().now_ms());
         let entry = GroupCommand::Transactions { commands, time }.encode();
         if zoo::is(Bug::DecisionFromMemory) {
@@ -125,13 +131,27 @@ impl Leader {
             let deadline = Instant::now() + limits::TRANSACTION_CALL_WITHIN;
             let results = match replica.raft().execute(entry, deadline).await {
                 Ok((Applied::Group(GroupOutcome::Transactions(mut results)), _)) => {
-                    Ok(results.split_off(markers.len()))
+                    Ok(results.split_off(own_count))
                 }
                 Ok((other, _)) => Err(RaftGroupError::unexpected_reply("coordinator", other)),
                 Err(failure) => Err(failure),
             };
             Event::Applied(requests, markers, results)
         }));
+    }
+
+    /// Each request may add an id, and a chosen id may have been used since.
+    fn next_evictions(&mut self, request_count: usize) -> Vec<Command> {
+        let has_level = self.node.metadata().level() >= FeatureLevel::TRANSACTION_LIMITS;
+        let table = self.table.read();
+        let count = table.transactions().excess_id_count().min(2 * request_count);
+        if count == 0 || !has_level {
+            return Vec::new();
+        }
+        if self.evictions.len() < count {
+            self.evictions = table.transactions().evictions().into();
+        }
+        self.evictions.drain(..count.min(self.evictions.len())).collect()
     }
 
     fn handle(&mut self, event: Event) {

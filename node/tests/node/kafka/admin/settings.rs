@@ -104,13 +104,13 @@ async fn every_setting_of_kafka_is_read_back_as_it_was_set_until_it_is_deleted()
     for &(name, value) in &all {
         assert_eq!(setting(&mut client, OF_TOPIC, name).await, (value.to_owned(), FROM_TOPIC));
     }
-    // MirrorMaker sets some configs and deletes all others, including those of older Kafka
-    // versions.
+    // MirrorMaker sets some configs and deletes all others, including those of other brokers.
     let others = all.iter().map(|setting| setting.0).filter(|name| *name != "compression.type");
     let mut edits: Vec<_> = others.map(|name| (name, DELETE, "")).collect();
-    edits.extend([("message.format.version", DELETE, ""), ("compression.type", SET, "lz4")]);
+    edits.extend([("remote.log.unknown", DELETE, ""), ("compression.type", SET, "lz4")]);
     assert_eq!(alter(&mut client, OF_TOPIC, &edits).await, None);
-    for &(name, value) in &all {
+    let is_shown = |(name, _): &&(&str, _)| !node_core::settings::REMOVED_IN_KAFKA_4.contains(name);
+    for &(name, value) in all.iter().filter(is_shown) {
         let (value, source) =
             if name == "compression.type" { ("lz4", FROM_TOPIC) } else { (value, DEFAULT) };
         assert_eq!(setting(&mut client, OF_TOPIC, name).await, (value.to_owned(), source));
