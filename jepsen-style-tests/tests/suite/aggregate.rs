@@ -56,7 +56,8 @@ async fn a_read_model_counts_each_event_once_through_a_restart_and_a_rebuild() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_is_stored_whole_or_fails() {
     let (node, client) = with_topics(&[]).await;
-    let configs = [("keys", "indexed"), ("ids", "unique")].map(|(a, b)| (a.into(), b.into()));
+    let configs =
+        [("keys", "indexed"), ("ids", "unique")].map(|(a, b)| (a.to_owned(), b.to_owned()));
     let topic = NewTopic { configs: configs.into(), ..NewTopic::new("stock", 1) };
     client.admin().create_topic(topic).await.unwrap();
     let stocks = Repository::new(&client, "stock", Stock::default());
