@@ -93,7 +93,7 @@ pub(crate) enum Input<R> {
     /// only while that line is read.
     Undecided(Option<Lines<R>>),
     Json(JsonValues<R>),
-    Csv(CsvRows<R>),
+    Csv(Box<CsvRows<R>>),
     /// `None` once the single record was returned.
     Whole(Option<Source<R>>),
 }
@@ -106,7 +106,7 @@ impl<R: AsyncBufRead + Unpin> Input<R> {
             InputArg::Raw => InputKind::Bytes,
             InputArg::Lines if !has_path => InputKind::Text,
             InputArg::Csv => {
-                return Input::Csv(CsvRows::new(input, args.csv.clone(), RECORD_BYTES_MAX));
+                return Input::Csv(CsvRows::new(input, args.csv.clone(), RECORD_BYTES_MAX).into());
             }
             InputArg::Lines | InputArg::Array | InputArg::Json | InputArg::Cloudevents => {
                 return Input::Json(JsonValues::new(input, JSON_BYTES_MAX));
