@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use node_core::groups::classic::{ClassicGroup, ClassicMember};
-use node_core::groups::{CommitOffsets, GroupTable};
+use node_core::groups::{CommitOffsets, GroupTable, OffsetCommit};
 use node_core::ids::{GroupName, MemberId, TopicName};
+use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
 use crate::error::ApiError;
@@ -122,9 +123,17 @@ pub(super) async fn within_ends(
     });
     let (wanted, queries): (Vec<_>, Vec<PositionQuery>) = queries.unzip();
     let deadline = deadline.min(Instant::now() + limits::POSITIONS_WITHIN);
-    let Some((at, measured)) = cluster_node.beyond_end(&queries, deadline).await else {
-        return Ok(());
-    };
+    let beyond = cluster_node.beyond_end(&queries, deadline).await;
+    // A deleted partition has no leader either. Its offsets may be purged by now, and a new topic
+    // of that name would inherit this one.
+    let metadata = cluster_node.metadata();
+    for (OffsetCommit { topic, partition, .. }, query) in wanted.iter().zip(&queries) {
+        if metadata.partition_group(topic, *partition) != Some(query.group) {
+            let message = format!("topic {topic} was deleted or replaced during the commit");
+            return Err(ApiError::new(ErrorCode::UnknownTopic, message));
+        }
+    }
+    let Some((at, measured)) = beyond else { return Ok(()) };
     let wanted = wanted[at];
     let message = format!(
         "offset {} of {}/{} lies beyond its end, {}; nobody can have consumed so far: was the \
