@@ -138,7 +138,8 @@ impl<'a> BackPointers<'a> {
                 Row::Block(index) => facts(index, offset)?.previous_skip_point,
             },
             Lookup::NextKept => self.block_at(offset)?.map(|index| {
-                index.records_from(offset).first().map_or(index.offsets.end, |it| it.offset)
+                let next = index.records_from(offset).first().map(|it| it.offset);
+                next.unwrap_or(index.offsets.end).min(self.sealed_end)
             }),
         };
         self.answers.as_mut().map(|answers| answers.insert((lookup, offset), answer));
@@ -179,7 +180,9 @@ impl<'a> BackPointers<'a> {
         };
         match self.block_at(offset)? {
             Some(index) if index.has_pointers => {
-                return Ok((index.offsets.clone(), Row::Block(index)));
+                // The log may begin inside a remote block, with records that the block lacks.
+                let end = index.offsets.end.min(self.sealed_end);
+                return Ok((index.offsets.start..end, Row::Block(index)));
             }
             Some(_) => return backfilled(),
             None => {}
