@@ -52,7 +52,11 @@ class DeadLetters:
         """The topic whose events the member reads."""
 
     async def create(self) -> None:
-        settings = {"cleanup.policy": "compact", "max.batch.bytes": "33554432"}
+        settings = {
+            "cleanup.policy": "compact",
+            "max.batch.bytes": "33554432",
+            "segment.ms": "600000",
+        }
         try:
             await self.refresh()
         except QuipuError as error:

@@ -167,7 +167,11 @@ impl DeadLetters {
             described => return Ok(described.map(drop)?),
         }
         let mut topic = NewTopic::new(&self.topic, 1);
-        let settings = [("cleanup.policy", "compact"), ("max.batch.bytes", "33554432")];
+        let settings = [
+            ("cleanup.policy", "compact"),
+            ("max.batch.bytes", "33554432"),
+            ("segment.ms", "600000"),
+        ];
         topic.configs = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         match admin.create_topic(topic).await {
             Ok(_) | Err(AdminError::TopicExists { .. }) => Ok(()),

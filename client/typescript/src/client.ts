@@ -185,7 +185,11 @@ export class Client {
     const processor = new Processor(this.#transport, topic, options, handle);
     await processor.letters.refresh().catch((error: unknown) => {
       if (!(error instanceof QuipuError && error.code === "UNKNOWN_TOPIC")) throw error;
-      const settings = { "cleanup.policy": "compact", "max.batch.bytes": "33554432" };
+      const settings = {
+        "cleanup.policy": "compact",
+        "max.batch.bytes": "33554432",
+        "segment.ms": "600000",
+      };
       return this.createTopic(options.group + TOPIC_SUFFIX, { settings });
     });
     await processor.run();
