@@ -54,6 +54,7 @@ mod tests {
             disk_hashes: Vec::new(),
             operations: [].into(),
             faults: FaultCounts::default(),
+            pairs: Default::default(),
             violations: Vec::new(),
         }
     }

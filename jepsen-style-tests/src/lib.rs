@@ -10,6 +10,7 @@
 //! - `nemesis`: injects faults. `entry_copies` limits corruption to what is recoverable.
 //! - `history`: requests and responses. `observations` indexes them for the checkers.
 //! - `checkers`: one guarantee per file. `violation` describes a failure.
+//! - `model`: the reference model of the whole product, for the workload `everything`.
 //! - `cuts`: crash-consistency tests of one node's storage.
 //! - `live`: fault tests on real processes.
 //! - `effects`: counts what the faults caused. `shrink` minimizes a failing plan.
@@ -35,6 +36,7 @@ pub mod kafka;
 pub mod live;
 pub mod live_cycle;
 pub mod log_lines;
+pub mod model;
 pub mod nemesis;
 pub mod observations;
 pub mod operator;

@@ -30,6 +30,7 @@ use crate::violation::Violation;
 use crate::workload::backup::BackupWorkload;
 use crate::workload::compaction::CompactionWorkload;
 use crate::workload::events::EventWorkload;
+use crate::workload::everything::EverythingWorkload;
 use crate::workload::rules::RuleWorkload;
 use crate::workload::transactions::TransactionWorkload;
 use crate::workload::{Phase, TOPIC, WaitGroup, Worker};
@@ -69,6 +70,7 @@ pub struct Operator {
     pub compaction: Rc<CompactionWorkload>,
     pub backup: Option<Rc<BackupWorkload>>,
     pub rules: Rc<RuleWorkload>,
+    pub everything: Option<Rc<EverythingWorkload>>,
     pub violation_sink: ViolationSink,
 }
 
@@ -119,6 +121,9 @@ impl Operator {
         }
         let final_state = async || Box::pin(self.rules.read_final_state(&client)).await;
         require("the last outputs of rules", SERVES_WITHIN * 2, final_state).await?;
+        if let Some(workload) = self.everything.clone() {
+            workload.finish(client.clone(), self.worker.clone()).await;
+        }
         self.fetch_group_offsets(&client, plan.topic.partitions).await
     }
 

@@ -6,6 +6,7 @@
 
 mod backup;
 mod draw;
+mod everything;
 mod schedule;
 mod versions;
 mod workload;
@@ -19,6 +20,7 @@ use crate::nemesis::{Fault, FaultPlan, upgrade_scenario};
 use crate::workload::events::EventsPlan;
 pub use backup::{BackupPlan, StoreFault, StoreFaultKind};
 pub use draw::Draw;
+pub use everything::EverythingPlan;
 pub use schedule::{FaultChoice, UnknownFaultError};
 pub use versions::{Pair, Side, Versions};
 pub use workload::Workload;
@@ -71,6 +73,8 @@ pub struct Plan {
     pub backup: Option<BackupPlan>,
     #[serde(default)]
     pub has_rules: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub everything: Option<EverythingPlan>,
     /// The appends of each such client before it sets `keys=indexed`; with 0 the topic begins so.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub appends_before_key_index: u32,
@@ -241,6 +245,7 @@ impl Plan {
             has_compaction: false,
             backup: None,
             has_rules: false,
+            everything: None,
             appends_before_key_index: 0,
             events: None,
             guests: 0,
@@ -280,6 +285,7 @@ impl Plan {
                 let producers = plan.producers[..1].to_vec();
                 Self { has_rules: true, producers, readers: 0, consumers: 0, committers: 1, ..plan }
             }
+            Workload::Everything => plan.with_everything(&mut rng),
             Workload::Aggregates => plan.with_aggregates(&mut rng),
             Workload::Kafka => plan.with_kafka(&mut rng),
             Workload::Events => plan.with_events(&mut rng),
@@ -317,8 +323,9 @@ impl Plan {
         }
         let labels = self.nodes.iter().chain(&self.spares).map(|node| node.label);
         self.versions = Some(Versions::draw(labels, &mut rng));
-        if let Some(versions) = self.versions.as_mut().filter(|_| !self.kafka.is_empty()) {
-            // The previous release rejects Kafka clients.
+        let needs_this = !self.kafka.is_empty() || self.everything.is_some();
+        if let Some(versions) = self.versions.as_mut().filter(|_| needs_this) {
+            // The previous release rejects Kafka clients, and lacks most other features.
             versions.pair = Pair::ThisAndNext;
         }
         let nodes = u64::try_from(self.nodes.len()).expect("a few");

@@ -10,6 +10,7 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::history::History;
+use crate::model::Pairs;
 use crate::nemesis::FaultCounts;
 use crate::plan::Plan;
 
@@ -31,6 +32,9 @@ pub struct Report {
     pub operations: BTreeMap<String, u64>,
     /// Counts of the faults and their effects.
     pub faults: FaultCounts,
+    /// The pairs of features that have met, in a run of the workload `everything`.
+    #[serde(default, skip_serializing_if = "Pairs::is_empty")]
+    pub pairs: Pairs,
     /// Empty if the run passed.
     pub violations: Vec<Finding>,
 }

@@ -19,6 +19,7 @@ use crate::checkers::{
 use crate::effects;
 use crate::history::Recorder;
 use crate::log_lines::{LogObserver, LogSubscriber};
+use crate::model::Pairs;
 use crate::nemesis::{ClientHandles, FaultCounts, Nemesis};
 use crate::observations::Observations;
 use crate::operator::{self, Operator, ViolationSink};
@@ -30,6 +31,7 @@ use crate::workload::access::AccessWorkload;
 use crate::workload::backup::BackupWorkload;
 use crate::workload::compaction::CompactionWorkload;
 use crate::workload::events::EventWorkload;
+use crate::workload::everything::EverythingWorkload;
 use crate::workload::rules::RuleWorkload;
 use crate::workload::transactions::TransactionWorkload;
 use crate::workload::{
@@ -96,6 +98,11 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
     if plan.has_rules {
         violations.extend(simulation.rules.check(&mut faults));
     }
+    let mut pairs = Pairs::default();
+    if let Some(everything) = &simulation.everything {
+        everything.write_model(&options.folder)?;
+        violations.extend(everything.check(&mut faults, &mut pairs));
+    }
     if plan.guests > 0 {
         faults.count("calls of users", simulation.guests.served.get());
         faults.count("calls of revoked users", simulation.guests.kept_out.get());
@@ -127,6 +134,7 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
         disk_hashes,
         operations: history.counts(),
         faults,
+        pairs,
         violations: findings.collect(),
     };
     report::write(&options.folder, plan, &history, &report)?;
@@ -145,6 +153,7 @@ struct Simulation {
     compaction: Rc<CompactionWorkload>,
     backup: Option<Rc<BackupWorkload>>,
     rules: Rc<RuleWorkload>,
+    everything: Option<Rc<EverythingWorkload>>,
     guests: AccessWorkload,
     /// When the faults were healed.
     healed: Option<Duration>,
@@ -170,6 +179,7 @@ impl Simulation {
             compaction: Rc::default(),
             backup: plan.backup.as_ref().map(|it| Rc::new(BackupWorkload::new(plan, it))),
             rules: Rc::default(),
+            everything: plan.everything.as_ref().map(|it| Rc::new(EverythingWorkload::new(it))),
         };
         simulation.with_clients(plan)
     }
@@ -208,6 +218,7 @@ impl Simulation {
             compaction: self.compaction.clone(),
             backup: self.backup.clone(),
             rules: self.rules.clone(),
+            everything: self.everything.clone(),
             violation_sink: self.violation_sink.clone(),
         };
         self.world.add_client("operator", operator.run(plan.clone()));
@@ -280,6 +291,9 @@ impl Simulation {
         }
         if plan.has_rules {
             all.extend(self.rules.tasks(|name| workers.new_worker(self, plan, name)));
+        }
+        if let Some(everything) = &self.everything {
+            all.extend(everything.tasks(|name| workers.new_worker(self, plan, name)));
         }
         if plan.sets_targets {
             all.push(targets::set_targets(workers.new_worker(self, plan, "targets")).boxed_local());

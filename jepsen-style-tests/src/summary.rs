@@ -1,12 +1,16 @@
 //! Summarizes the reports of many runs in one table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use comfy_table::{CellAlignment, Table, presets};
 
+use crate::model::Pairs;
 use crate::nemesis::{FaultCounts, KINDS, add_all};
 use crate::report::Report;
+
+/// Of each kind of violation.
+const SEEDS_SHOWN_MAX: usize = 5;
 
 /// The sum over runs.
 #[derive(Debug, Clone, Default)]
@@ -17,6 +21,9 @@ pub struct Summary {
     faults: FaultCounts,
     /// For each effect, the number of runs in which it occurred.
     seeds_with: BTreeMap<String, u64>,
+    pairs: Pairs,
+    /// For each kind of violation, the seeds that have it.
+    seeds_by_kind: BTreeMap<String, BTreeSet<u64>>,
     /// Seeds of runs with violations, in the order in which they ended.
     failed: Vec<u64>,
 }
@@ -30,6 +37,10 @@ impl Summary {
         self.faults.add(&report.faults);
         for (effect, count) in &report.faults.effects {
             *self.seeds_with.entry(effect.clone()).or_default() += u64::from(*count > 0);
+        }
+        self.pairs.add(&report.pairs);
+        for found in &report.violations {
+            self.seeds_by_kind.entry(found.kind.clone()).or_default().insert(report.seed);
         }
         if !report.violations.is_empty() {
             self.failed.push(report.seed);
@@ -79,11 +90,18 @@ impl Summary {
             let runs = self.seeds_with.get(effect).copied().unwrap_or(0);
             row(effect, format!("{count}, in {runs} runs"));
         }
+        for (kind, seeds) in &self.seeds_by_kind {
+            let first = Vec::from_iter(seeds.iter().take(SEEDS_SHOWN_MAX));
+            row(&format!("broken: {kind}"), format!("in {} runs, first {first:?}", seeds.len()));
+        }
         row("verdict", self.verdict());
         if let Some(values) = table.column_mut(1) {
             values.set_cell_alignment(CellAlignment::Left);
         }
-        table.to_string()
+        if self.pairs.is_empty() {
+            return table.to_string();
+        }
+        format!("{}\n\n{table}", self.pairs.describe())
     }
 
     fn verdict(&self) -> String {

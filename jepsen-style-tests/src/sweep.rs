@@ -153,6 +153,7 @@ impl Running {
             disk_hashes: Vec::new(),
             operations: [].into(),
             faults: FaultCounts::default(),
+            pairs: Default::default(),
             violations: vec![Finding { kind: kind.to_owned(), what, evidence: Vec::new() }],
         }
     }

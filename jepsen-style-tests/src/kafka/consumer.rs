@@ -22,8 +22,8 @@ use kafka_protocol::messages::{
 };
 use tokio::time::sleep;
 
-use super::KafkaError;
 use super::brokers::{Brokers, Leader, RETRY_BACKOFF, call};
+use super::{Isolation, KafkaError};
 
 /// `max.partition.fetch.bytes`, small so that many fetches end before the log does.
 const PARTITION_BYTES_MAX: i32 = 16 << 10;
@@ -255,7 +255,7 @@ impl Consumer {
                 self.ready.push_back((records, epoch));
             }
             Err(KafkaError::Refused(ResponseError::OffsetOutOfRange)) => {
-                let start = self.brokers.list_offset(partition, EARLIEST).await;
+                let start = self.brokers.earliest(partition).await;
                 let Ok(start) = start else { return Ok(()) };
                 self.seek(partition, start);
                 if start > from {
@@ -274,15 +274,29 @@ impl Consumer {
 impl Brokers {
     /// Gets a partition's end offset from its leader.
     pub async fn latest(&mut self, partition: i32) -> Result<u64, KafkaError> {
-        self.list_offset(partition, LATEST).await
+        self.end_for(partition, Isolation::ReadUncommitted).await
+    }
+
+    /// Gets the offset up to which a consumer of this level may read.
+    pub async fn end_for(
+        &mut self,
+        partition: i32,
+        isolation: Isolation,
+    ) -> Result<u64, KafkaError> {
+        self.list_offset(partition, LATEST, isolation).await
     }
 
     /// Gets a partition's log start offset from its leader.
     pub async fn earliest(&mut self, partition: i32) -> Result<u64, KafkaError> {
-        self.list_offset(partition, EARLIEST).await
+        self.list_offset(partition, EARLIEST, Isolation::ReadUncommitted).await
     }
 
-    async fn list_offset(&mut self, partition: i32, timestamp: i64) -> Result<u64, KafkaError> {
+    async fn list_offset(
+        &mut self,
+        partition: i32,
+        timestamp: i64,
+        isolation: Isolation,
+    ) -> Result<u64, KafkaError> {
         self.refresh().await;
         let leader = self.leader_or_stale(partition)?;
         let requested = ListOffsetsPartition::default()
@@ -292,8 +306,10 @@ impl Brokers {
         let topic = ListOffsetsTopic::default()
             .with_name(self.topic.clone())
             .with_partitions(vec![requested]);
-        let request =
-            ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
+        let request = ListOffsetsRequest::default()
+            .with_replica_id(BrokerId(-1))
+            .with_isolation_level(isolation.to_wire())
+            .with_topics(vec![topic]);
         let response = self.call(&leader.address, 7, &request).await;
         let response = response.inspect_err(|_| self.is_stale = true)?;
         let found = &response.topics[0].partitions[0];

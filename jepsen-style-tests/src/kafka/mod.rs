@@ -4,6 +4,7 @@
 //! - `batch_queue`: the idempotent producer's state for one partition.
 //! - `producer`: sends the batches of all partitions, with pipelined requests.
 //! - `consumer`: positions, and their validation after a leader change.
+//! - `page`: single requests to produce and to fetch.
 //! - `member`: a classic group member, with joins, heartbeats and commits.
 //!
 //! `workload/kafka` records the client's operations in the history.
@@ -12,6 +13,7 @@ mod batch_queue;
 mod brokers;
 mod consumer;
 mod member;
+mod page;
 mod producer;
 mod transactional;
 
@@ -22,6 +24,7 @@ pub use consumer::{Consumer, Fetched, Polled};
 pub use member::{
     Identity, Member, MemberConfig, MemberState, OffsetToCommit, commit_as, is_definite,
 };
+pub use page::{Isolation, Page, fetch_page};
 pub use producer::{Delivery, Outcome, OutgoingBatch, Producer};
 pub use transactional::{TransactionalProducer, read_committed};
 

@@ -1,22 +1,25 @@
 //! A transactional producer of either of Kafka's protocols, and a `read_committed` fetch.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use kafka_protocol::error::ParseResponseErrorCode as _;
 use kafka_protocol::messages::{self as m, GroupId, ProducerId, TopicName, TransactionalId};
 use kafka_protocol::protocol::{Request, StrBytes};
 use kafka_protocol::records::{
-    Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
+    Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
 };
+use quipu_batch::ProducerIdentity;
 use tokio::time::sleep;
 
 use super::brokers::RETRY_BACKOFF;
-use super::{Brokers, KafkaError, ResponseError};
+use super::page::check;
+use super::{Brokers, Isolation, KafkaError, fetch_page};
 
 const ATTEMPTS_MAX: u32 = 8;
 const TIMEOUT_MS: i32 = 8_000;
 const LATE_REQUESTS_MAX: usize = 6;
+/// The byte of a batch that has this attribute, and its mask.
+const TRANSACTIONAL_BIT: (usize, u8) = (22, 0x10);
 
 /// Writes to the topic of its brokers. Its group has the name of its transactional id.
 pub struct TransactionalProducer {
@@ -26,7 +29,8 @@ pub struct TransactionalProducer {
     /// then tear a transaction, as in Kafka.
     has_part_2: bool,
     session: (ProducerId, i16),
-    sequences: BTreeMap<i32, i32>,
+    /// The next one of each partition.
+    sequences: BTreeMap<i32, u32>,
     coordinators: BTreeMap<i8, String>,
     /// Recent requests, also of earlier sessions.
     sent: Vec<Write>,
@@ -90,6 +94,36 @@ impl TransactionalProducer {
     }
 
     pub async fn send(&mut self, partition: i32, value: Bytes) -> Result<(), KafkaError> {
+        let sequence = self.identity(partition).sequence_first.cast_signed();
+        self.add_and_produce(partition, batch(self.session, sequence, value)).await.map(drop)
+    }
+
+    /// The producer fields of the partition's next batch.
+    pub fn identity(&self, partition: i32) -> ProducerIdentity {
+        let (id, epoch) = (self.session.0.0.cast_unsigned(), self.session.1.cast_unsigned());
+        let sequence_first = self.sequences.get(&partition).copied().unwrap_or(0);
+        ProducerIdentity { id, epoch, sequence_first }
+    }
+
+    /// Sends a batch that has [`Self::identity`]. Returns its offset, if the answer has one.
+    pub async fn send_batch(
+        &mut self,
+        partition: i32,
+        batch: &[u8],
+    ) -> Result<Option<u64>, KafkaError> {
+        let header = quipu_batch::verify(batch).expect("this client has made it");
+        let mut batch = batch.to_vec();
+        batch[TRANSACTIONAL_BIT.0] |= TRANSACTIONAL_BIT.1;
+        // This renews the checksum.
+        let batch = quipu_batch::with_max_timestamp(&batch, header.max_timestamp_ms);
+        self.add_and_produce(partition, batch).await
+    }
+
+    async fn add_and_produce(
+        &mut self,
+        partition: i32,
+        batch: Bytes,
+    ) -> Result<Option<u64>, KafkaError> {
         let topic = self.brokers.topic.clone();
         if !self.has_part_2 {
             let topic = m::add_partitions_to_txn_request::AddPartitionsToTxnTopic::default()
@@ -105,18 +139,12 @@ impl TransactionalProducer {
             })
             .await?;
         }
-        let sequence = *self.sequences.entry(partition).and_modify(|last| *last += 1).or_default();
-        let data = m::produce_request::PartitionProduceData::default()
-            .with_index(partition)
-            .with_records(Some(batch(self.session, sequence, value)));
-        let topic = m::produce_request::TopicProduceData::default()
-            .with_name(topic)
-            .with_partition_data(vec![data]);
-        let request = m::ProduceRequest::default()
-            .with_transactional_id(Some(self.id()))
-            .with_acks(-1)
-            .with_topic_data(vec![topic]);
-        self.write(Write::Produce(partition, request)).await.map(drop)
+        let count = quipu_batch::verify(&batch).expect("this client has made it").record_count;
+        *self.sequences.entry(partition).or_default() += count;
+        let request =
+            self.brokers.produce_request(partition, batch).with_transactional_id(Some(self.id()));
+        self.remember(Write::Produce(partition, request.clone()));
+        self.produce(partition, &request).await
     }
 
     pub async fn send_offset(
@@ -172,19 +200,32 @@ impl TransactionalProducer {
     }
 
     async fn write(&mut self, write: Write) -> Result<(ProducerId, i16), KafkaError> {
-        self.sent.truncate(LATE_REQUESTS_MAX - 1);
-        self.sent.insert(0, write.clone());
+        self.remember(write.clone());
         self.deliver(&write).await
+    }
+
+    fn remember(&mut self, write: Write) {
+        self.sent.truncate(LATE_REQUESTS_MAX - 1);
+        self.sent.insert(0, write);
+    }
+
+    async fn produce(
+        &mut self,
+        partition: i32,
+        request: &m::ProduceRequest,
+    ) -> Result<Option<u64>, KafkaError> {
+        let version = if self.has_part_2 { 12 } else { 9 };
+        let code = |it: &m::ProduceResponse| it.responses[0].partition_responses[0].error_code;
+        let response = self.call(Target::Leader(partition), version, request, code).await?;
+        Ok(u64::try_from(response.responses[0].partition_responses[0].base_offset).ok())
     }
 
     /// Returns the session that follows the request.
     async fn deliver(&mut self, write: &Write) -> Result<(ProducerId, i16), KafkaError> {
-        let (produce_version, version) = if self.has_part_2 { (12, 5) } else { (9, 3) };
+        let version = if self.has_part_2 { 5 } else { 3 };
         match write {
             Write::Produce(partition, request) => {
-                let code =
-                    |it: &m::ProduceResponse| it.responses[0].partition_responses[0].error_code;
-                self.call(Target::Leader(*partition), produce_version, request, code).await?;
+                self.produce(*partition, request).await?;
             }
             Write::Offsets(request) => {
                 self.call(GROUP, version, request, |it| it.topics[0].partitions[0].error_code)
@@ -231,7 +272,7 @@ impl TransactionalProducer {
 
     async fn address_of(&mut self, target: Target) -> Result<String, KafkaError> {
         let key_type = match target {
-            Target::Leader(partition) => return leader_of(&mut self.brokers, partition).await,
+            Target::Leader(partition) => return self.brokers.leader_address(partition).await,
             Target::Coordinator(key_type) => key_type,
         };
         if let Some(address) = self.coordinators.get(&key_type) {
@@ -262,45 +303,10 @@ pub async fn read_committed(
     offset: u64,
     bytes_max: i32,
 ) -> Result<(Vec<(u64, Option<Bytes>)>, u64), KafkaError> {
-    let wanted = m::fetch_request::FetchPartition::default()
-        .with_partition(partition)
-        .with_fetch_offset(offset.cast_signed())
-        .with_partition_max_bytes(bytes_max);
-    let topic = m::fetch_request::FetchTopic::default()
-        .with_topic(brokers.topic.clone())
-        .with_partitions(vec![wanted]);
-    let request = m::FetchRequest::default().with_isolation_level(1).with_topics(vec![topic]);
-    let address = leader_of(brokers, partition).await?;
-    let data = brokers.call(&address, 12, &request).await?.responses.remove(0).partitions.remove(0);
-    check(data.error_code)?;
-    let batches = RecordBatchDecoder::decode_all(&mut data.records.unwrap_or_default());
-    let mut listed = data.aborted_transactions.unwrap_or_default();
-    let (mut aborting, mut records, mut next) = (BTreeSet::new(), Vec::new(), offset);
-    for record in
-        batches.expect("no fault damages a response").into_iter().flat_map(|it| it.records)
-    {
-        let begun = listed.extract_if(.., |aborted| aborted.first_offset <= record.offset);
-        aborting.extend(begun.map(|aborted| aborted.producer_id.0));
-        next = record.offset.cast_unsigned() + 1;
-        if record.control && record.key.as_deref() == Some(&[0; 4]) {
-            aborting.remove(&record.producer_id);
-        }
-        let is_aborted = record.transactional && aborting.contains(&record.producer_id);
-        if !record.control && !is_aborted && next > offset {
-            records.push((next - 1, record.value));
-        }
-    }
-    Ok((records, next))
-}
-
-async fn leader_of(brokers: &mut Brokers, partition: i32) -> Result<String, KafkaError> {
-    brokers.refresh().await;
-    let leader = brokers.leader(partition).map(|leader| leader.address);
-    leader.ok_or(KafkaError::Refused(ResponseError::LeaderNotAvailable))
-}
-
-fn check(code: i16) -> Result<(), KafkaError> {
-    code.err().map_or(Ok(()), |error| Err(KafkaError::Refused(error)))
+    let page = fetch_page(brokers, partition, offset, bytes_max, Isolation::ReadCommitted).await;
+    let page = page.inspect_err(|it| assert!(!matches!(it, KafkaError::Damaged(_)), "{it}"))?;
+    let records = page.records.into_iter().map(|it| (it.offset, it.record.value));
+    Ok((records.collect(), page.next_offset))
 }
 
 fn batch((id, epoch): (ProducerId, i16), sequence: i32, value: Bytes) -> Bytes {

@@ -24,6 +24,8 @@ pub enum Workload {
     Backup,
     /// They run rules, and are killed.
     Rules,
+    /// They use all features on the same two topics, against one reference model.
+    Everything,
 }
 
 impl Workload {
@@ -40,6 +42,7 @@ impl Workload {
             Workload::Compaction => " --workload compaction",
             Workload::Backup => " --workload backup",
             Workload::Rules => " --workload rules",
+            Workload::Everything => " --workload everything",
         }
     }
 }

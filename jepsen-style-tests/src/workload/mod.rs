@@ -10,6 +10,7 @@ pub mod compaction;
 pub mod consume;
 mod controls;
 pub mod events;
+pub mod everything;
 pub mod groups;
 pub mod kafka;
 pub mod members;

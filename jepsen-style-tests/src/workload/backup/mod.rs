@@ -23,7 +23,9 @@ use quipu_client::{Client, ConsumedRecord, FetchOptions};
 
 pub use self::family::Family;
 use self::restores::Restores;
+pub(super) use self::restores::{Ending, ask};
 pub use self::store::StoreOperator;
+pub(super) use self::store::back_up;
 pub use self::vault::Vault;
 use super::Worker;
 use crate::nemesis::{Fault, FaultCounts};
@@ -122,7 +124,7 @@ impl BackupWorkload {
 }
 
 /// All records of a partition, and its end. Without a `node`, the client chooses one.
-async fn read_partition(
+pub(super) async fn read_partition(
     client: &Client,
     (topic, partition): (&str, u32),
     node: Option<u64>,
@@ -141,7 +143,7 @@ async fn read_partition(
 }
 
 /// Runs `work` until it ends or the faults do. The rest of it is dropped.
-async fn while_working(worker: &Worker, work: impl Future<Output = ()>) {
+pub(super) async fn while_working(worker: &Worker, work: impl Future<Output = ()>) {
     let mut phase = worker.phase.clone();
     tokio::select! {
         biased;
@@ -151,10 +153,10 @@ async fn while_working(worker: &Worker, work: impl Future<Output = ()>) {
 }
 
 /// By the true clock.
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     u64::try_from(turmoil::since_epoch().unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }
 
-fn owned((name, value): (&str, &str)) -> (String, String) {
+pub(super) fn owned((name, value): (&str, &str)) -> (String, String) {
     (name.to_owned(), value.to_owned())
 }

@@ -35,7 +35,7 @@ pub(super) struct Begun {
 
 /// How a restore has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(in crate::workload) enum Ending {
     Done,
     Refused(String),
 }
@@ -126,7 +126,10 @@ impl Restores {
 }
 
 /// Sends a request once. Fails if its restore has not ended, or not begun.
-pub(super) async fn ask(client: &Client, request: &RestoreRequest) -> anyhow::Result<Ending> {
+pub(in crate::workload) async fn ask(
+    client: &Client,
+    request: &RestoreRequest,
+) -> anyhow::Result<Ending> {
     let target = target_of(request);
     match client.admin().restore(request).await {
         Ok(progress) => ensure!(progress.done, "the restore of {target} is at {progress:?}"),

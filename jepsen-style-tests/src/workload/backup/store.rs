@@ -43,7 +43,7 @@ pub struct StoreOperator {
 
 /// What a successful `back_up` has reached.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct BackedUp {
+pub(in crate::workload) struct BackedUp {
     /// The moment, by the cluster's clocks.
     pub at_ms: u64,
     /// It has all that was acknowledged before this time, by the true clock.
@@ -260,7 +260,7 @@ impl StoreOperator {
 }
 
 /// Fails unless the backup has reached the present.
-pub(super) async fn back_up(client: &Client) -> anyhow::Result<BackedUp> {
+pub(in crate::workload) async fn back_up(client: &Client) -> anyhow::Result<BackedUp> {
     let complete_ms = now_ms();
     let status = client.admin().back_up().await?;
     let is_reached = |ms: &u64| *ms >= status.now_ms && status.problems.is_empty();

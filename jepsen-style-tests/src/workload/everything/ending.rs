@@ -1,0 +1,208 @@
+//! The end of a run, without faults or writers: everything must answer, catch up and complete.
+//!
+//! The edges that need an idle partition are here too. A demand that fails is reported, and the
+//! others still follow.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use futures::FutureExt as _;
+use futures::future::join_all;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::followers::FIRST_RULE_GROUP;
+use super::{KEYS, PARTITIONS, Session, TOPICS};
+use crate::kafka::Isolation;
+use crate::model::Feature;
+use crate::workload::backup::owned;
+
+const DONE_WITHIN: Duration = Duration::from_secs(25);
+const RETRY_BACKOFF: Duration = Duration::from_millis(400);
+/// The shortest `offsets.retention.minutes`, and the coordinator's pause between two looks.
+const EXPIRES_WITHIN: Duration = Duration::from_secs(90);
+/// Enough for the pass that finds a tombstone, and the one that removes it.
+const COMPACTS_WITHIN: Duration = Duration::from_secs(5);
+/// An open transaction may slow the quickest of several questions by less than this.
+const END_OFFSET_DELAY_MAX: Duration = Duration::from_millis(120);
+
+impl Session {
+    pub(super) async fn finish(mut self) {
+        for topic in 0..TOPICS.len() {
+            let mut own = self.fork();
+            let settle = async move || own.settle(topic).map(Ok).await;
+            if !self.require("topic-not-replaced", DONE_WITHIN * 2, settle).await {
+                return;
+            }
+        }
+        self.shared.is_handler_stopped.send_replace(false);
+        let (handler, rules) = (self.fork().handle(), self.fork().run_rules().boxed_local());
+        let follow = async {
+            tokio::select! {
+                biased;
+                () = rules => {}
+                () = self.fork().await_rules().boxed_local() => {}
+            }
+            self.try_edges().boxed_local().await;
+        };
+        tokio::select! {
+            biased;
+            () = follow => {}
+            () = handler.boxed_local() => {}
+        }
+    }
+
+    async fn try_edges(&mut self) {
+        self.ask_until_answered().await;
+        for topic in 0..TOPICS.len() {
+            self.require("handler-stalled", DONE_WITHIN, async || self.await_handler(topic).await)
+                .await;
+        }
+        let topic = self.worker.rng.usize(..TOPICS.len());
+        self.time_end_offset(topic).boxed_local().await;
+        if self.shared.plan.has(Feature::Compaction) {
+            self.compact_soon(topic).await;
+            let key = self.worker.rng.u32(..KEYS);
+            self.append_one(topic, key, true).await;
+            sleep(COMPACTS_WITHIN).await;
+        }
+        if !self.shared.model.borrow().erasures.is_empty() {
+            let complete = async || {
+                let erasures = self.client.admin().integrity().await?.erasures;
+                let open = erasures.iter().find(|it| it.done_ms.is_none());
+                ensure!(open.is_none(), "{open:?}");
+                Ok(())
+            };
+            if self.require("erasure-not-complete", DONE_WITHIN * 2, complete).await {
+                drop(self.note_copies(true).boxed_local().await);
+            }
+        }
+        self.ask_until_answered().await;
+        for topic in 0..TOPICS.len() {
+            self.settle(topic).await;
+        }
+    }
+
+    async fn ask_until_answered(&mut self) {
+        let mut questions = Vec::new();
+        for topic in 0..TOPICS.len() {
+            self.settle(topic).await;
+            for (path, it) in
+                Feature::paths().flat_map(|path| (0..PARTITIONS).map(move |it| (path, it)))
+            {
+                questions.push((self.fork(), path, (topic, it)));
+            }
+        }
+        join_all(questions.into_iter().map(|(mut own, path, place)| {
+            let ask = async move || {
+                own.fork().ask(path, place).await.with_context(|| format!("{path:?} of {place:?}"))
+            };
+            self.require("read-path-fails", DONE_WITHIN, ask).boxed_local()
+        }))
+        .await;
+    }
+
+    async fn await_handler(&self, topic: usize) -> anyhow::Result<()> {
+        let (records, audit) =
+            (self.read_topics(&[TOPICS[topic]]).await?, self.audit(topic).await?);
+        let next = records.iter().find(|it| audit.offsets.get(&it.partition) <= Some(&it.offset));
+        let next = next.map(|it| (it.partition, it.offset));
+        ensure!(
+            next.is_none(),
+            "in topic {topic} the group has {:?}, before {next:?}",
+            audit.offsets
+        );
+        Ok(())
+    }
+
+    /// The rules must catch up, and go on when their offsets are gone and one partition is written.
+    async fn await_rules(mut self) {
+        if !self.note_outputs().await || !self.shared.plan.has(Feature::Expiry) {
+            return;
+        }
+        if self.shared.plan.waits_for_expiry {
+            let (admin, groups) = (self.client.admin(), self.client.groups());
+            let expire = async || {
+                admin.alter_cluster_settings([owned(("offsets.retention.minutes", "1"))]).await?;
+                sleep(Duration::from_secs(5)).await;
+                // The group of a rule that runs need not expire.
+                ensure!(groups.fetch(FIRST_RULE_GROUP, &[]).await?.is_empty(), "it has offsets");
+                Ok(())
+            };
+            drop(retry(EXPIRES_WITHIN, expire).await);
+            self.shared.model.borrow_mut().expiries.push(self.shared.tick());
+        } else {
+            drop(self.delete_offsets().await);
+        }
+        for _ in 0..2 {
+            sleep(Duration::from_secs(1)).await;
+            self.append_one(0, 0, false).await;
+        }
+        self.note_outputs().await;
+    }
+
+    /// Returns whether the outputs have become complete.
+    async fn note_outputs(&self) -> bool {
+        let mut last = None;
+        let complete = async || {
+            let missing = last.insert(self.outputs().await?).missing();
+            ensure!(missing.is_none(), "{missing:?}");
+            Ok(())
+        };
+        let result = retry(DONE_WITHIN, complete).await;
+        if let (Err(error), None) = (&result, &last) {
+            self.shared.report("read-path-fails", format!("the outputs of rules: {error}"));
+        }
+        self.shared.model.borrow_mut().outputs.extend(last);
+        result.is_ok()
+    }
+
+    /// Compares the time that each isolation level takes to learn the end of an open transaction.
+    async fn time_end_offset(&mut self, topic: usize) -> Option<()> {
+        let draft = self.draft_one(topic, 0, Feature::KafkaTransaction, false);
+        let mut producer = self.init(topic, "timer".to_owned()).await?;
+        self.send(&mut producer, &draft).await?;
+        let (mut brokers, partition) = (self.brokers(TOPICS[topic]), super::partition_of(0));
+        let mut quickest = [Duration::MAX; 2];
+        for _ in 0..4 {
+            let levels = [Isolation::ReadUncommitted, Isolation::ReadCommitted];
+            for (quickest, isolation) in quickest.iter_mut().zip(levels) {
+                let began = Instant::now();
+                brokers.end_for(partition.cast_signed(), isolation).await.ok()?;
+                *quickest = began.elapsed().min(*quickest);
+            }
+        }
+        if quickest[1] > quickest[0] + END_OFFSET_DELAY_MAX {
+            let [uncommitted, committed] = quickest;
+            let what = format!("read_committed takes {committed:?}, and the other {uncommitted:?}");
+            self.shared.report("end-offset-waits", what);
+        }
+        producer.end(false).await.ok()
+    }
+
+    /// Reports the last error unless an attempt succeeds in time.
+    async fn require(
+        &self,
+        kind: &'static str,
+        within: Duration,
+        attempt: impl AsyncFnMut() -> anyhow::Result<()>,
+    ) -> bool {
+        let result = retry(within, attempt).await;
+        result.map_err(|error| self.shared.report(kind, format!("{error:#}"))).is_ok()
+    }
+}
+
+async fn retry(
+    within: Duration,
+    mut attempt: impl AsyncFnMut() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let (deadline, mut last) = (Instant::now() + within, anyhow!("no answer in time"));
+    while Instant::now() < deadline {
+        match timeout_at(deadline, Box::pin(attempt())).await {
+            Ok(Ok(())) => return Ok(()),
+            Ok(Err(error)) => last = error,
+            Err(_) => break,
+        }
+        sleep(RETRY_BACKOFF).await;
+    }
+    Err(last)
+}

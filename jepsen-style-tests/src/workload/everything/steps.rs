@@ -1,0 +1,162 @@
+//! The operator's steps. After each, it asks every read path about every record of the topic.
+
+use std::time::Duration;
+
+use futures::FutureExt as _;
+use quipu_client::{GroupOffset, NewTopic, Position};
+use tokio::time::timeout;
+
+use super::followers::{FIRST_RULE_GROUP, HANDLER_GROUP, OTHER_TOPICS};
+use super::{KEYS, PARTITIONS, Session, TOPICS};
+use crate::model::{Erasure, Feature, Span, Trim};
+use crate::workload::backup::{back_up, owned};
+
+/// Restores keep the identity of records from this feature level on.
+const LEVEL: u32 = 10;
+/// The longest wait for a look that a fault holds up.
+const LOOKS_WITHIN: Duration = Duration::from_secs(1);
+
+impl Session {
+    pub(super) async fn operate(mut self) {
+        self.prepare().boxed_local().await;
+        loop {
+            self.worker.pause(600).await;
+            let topic = self.worker.rng.usize(..TOPICS.len());
+            let (step, has) = (self.worker.rng.u8(..16), self.shared.plan.clone());
+            match step {
+                0..=2 if has.has(Feature::Erasure) => self.erase(topic).boxed_local().await,
+                3 | 4 if has.has(Feature::Trim) => self.trim(topic).boxed_local().await,
+                5 if has.has(Feature::Recreation) => self.replace(topic, None).boxed_local().await,
+                6 | 7 if has.has(Feature::Restore) => self.restore(topic).boxed_local().await,
+                8 if has.has(Feature::Seek) => self.seek(topic).boxed_local().await,
+                9 if has.has(Feature::Rule) => drop(self.delete_offsets().boxed_local().await),
+                10 => self.retry_letters().boxed_local().await,
+                _ => self.alter_any(topic).boxed_local().await,
+            }
+            let (own, mut copier) = (self.clone(), self.fork());
+            let looks = async { futures::join!(own.audit(topic), copier.copy_by_kafka(topic)) };
+            drop(timeout(LOOKS_WITHIN, looks.boxed_local()).await);
+            self.ask_all(topic).boxed_local().await;
+            self.settle(topic).await;
+        }
+    }
+
+    /// Does to the group of the first rule what its expiry does, without the wait of a minute.
+    pub(super) async fn delete_offsets(&self) -> anyhow::Result<()> {
+        self.client.groups().delete(FIRST_RULE_GROUP).await?;
+        self.shared.model.borrow_mut().expiries.push(self.shared.tick());
+        Ok(())
+    }
+
+    async fn prepare(&mut self) {
+        let admin = self.client.admin();
+        let settings = [
+            ("object.store.url", "s3://first"),
+            ("backup.interval.ms", "2000"),
+            ("backup.window.ms", "600000"),
+            ("erase.within.ms", "12000"),
+        ];
+        while !admin.describe_features().await.is_ok_and(|it| it.level >= LEVEL)
+            || admin.alter_cluster_settings(settings.map(owned)).await.is_err()
+        {
+            self.worker.pause(300).await;
+        }
+        let others =
+            OTHER_TOPICS.map(|it| self.worker.create_topic(&self.client, NewTopic::new(it, 1)));
+        futures::future::join_all(others).await;
+        let mut other = self.fork();
+        futures::join!(self.settle(0), other.settle(1));
+        self.shared.is_ready.set(self.worker.is_working());
+    }
+
+    /// Mostly erases the key of the newest record, whose transaction may still be open.
+    async fn erase(&mut self, topic: usize) {
+        drop(timeout(LOOKS_WITHIN, self.note_copies(false)).await);
+        let newest = self
+            .shared
+            .model
+            .borrow()
+            .records
+            .iter()
+            .rfind(|it| it.topic == topic)
+            .map(|it| it.key);
+        let key = newest.filter(|_| !self.one_in(3)).unwrap_or_else(|| self.worker.rng.u32(..KEYS));
+        let (span, index) =
+            (Span::since(self.shared.tick()), self.shared.model.borrow().erasures.len());
+        self.shared.model.borrow_mut().erasures.push(Erasure { topic, key, span });
+        let now = self.worker.rng.bool();
+        if self.client.admin().erase(TOPICS[topic], key.to_string(), now).await.is_ok() {
+            self.shared.model.borrow_mut().erasures[index].span.ended = self.shared.tick();
+        }
+    }
+
+    /// Trims all records, all but the last, or some.
+    async fn trim(&mut self, topic: usize) {
+        let partition = self.worker.rng.u32(..PARTITIONS);
+        let Ok(ends) = self.client.list_offsets(TOPICS[topic], partition, Position::Latest).await
+        else {
+            return;
+        };
+        let end = ends.high_watermark;
+        let before = match self.worker.rng.u8(..4) {
+            0 => end,
+            1 => end.saturating_sub(1),
+            _ => self.worker.rng.u64(ends.log_start_offset.min(end)..=end),
+        };
+        let (span, index) =
+            (Span::since(self.shared.tick()), self.shared.model.borrow().trims.len());
+        self.shared.model.borrow_mut().trims.push(Trim { topic, partition, before, span });
+        if self.client.admin().trim_partition(TOPICS[topic], partition, Some(before)).await.is_ok()
+        {
+            self.shared.model.borrow_mut().trims[index].span.ended = self.shared.tick();
+        }
+    }
+
+    /// Restores the topic under its own name. That loses what was written since the backup, but
+    /// not what was erased since.
+    async fn restore(&mut self, topic: usize) {
+        let complete = self.shared.tick();
+        let Ok(backed_up) = back_up(&self.client).await else { return };
+        if self.shared.plan.has(Feature::Erasure) && self.one_in(3) {
+            self.erase(topic).await;
+        }
+        self.worker.pause(500).await;
+        self.replace(topic, Some((backed_up.at_ms, complete))).await;
+    }
+
+    /// Mends the handler, and has it handle a topic again: by a seek, or as a new group.
+    async fn seek(&mut self, topic: usize) {
+        let (groups, deletes) = (self.client.groups(), self.one_in(3));
+        self.shared.is_handler_stopped.send_replace(true);
+        for _ in 0..20 {
+            self.worker.pause(300).await;
+            let (began, starts) = (
+                self.shared.tick(),
+                (0..PARTITIONS).map(|it| GroupOffset::new(TOPICS[topic], it, 0)),
+            );
+            let moved = match deletes {
+                true => groups.delete(HANDLER_GROUP).await,
+                false => groups.reset(HANDLER_GROUP, starts.collect()).await,
+            };
+            if moved.is_ok() {
+                let topics = (0..TOPICS.len()).filter(|it| deletes || *it == topic);
+                self.shared.model.borrow_mut().seeks.extend(topics.map(|it| (it, began)));
+                break;
+            }
+        }
+        self.mend_handler();
+        self.shared.is_handler_stopped.send_replace(false);
+    }
+
+    async fn retry_letters(&self) {
+        self.mend_handler();
+        let letters = self.client.dead_letters(HANDLER_GROUP);
+        if let Ok(list) = letters.list().await {
+            drop(letters.retry(&list.letters).await);
+        }
+    }
+
+    fn mend_handler(&self) {
+        self.shared.mended_below.set(self.shared.model.borrow().records.len());
+    }
+}
