@@ -121,10 +121,12 @@ impl Operator {
         }
         let final_state = async || Box::pin(self.rules.read_final_state(&client)).await;
         require("the last outputs of rules", SERVES_WITHIN * 2, final_state).await?;
+        self.fetch_group_offsets(&client, plan.topic.partitions).await?;
+        // AFTER those offsets were fetched, because it may let them expire.
         if let Some(workload) = self.everything.clone() {
             workload.finish(client.clone(), self.worker.clone()).await;
         }
-        self.fetch_group_offsets(&client, plan.topic.partitions).await
+        Ok(())
     }
 
     async fn form(&self, plan: &Plan) -> Result<Client, Violation> {

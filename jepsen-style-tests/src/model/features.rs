@@ -38,8 +38,10 @@ pub enum Feature {
     EventIndex,
     /// Within about a second.
     Compaction,
-    /// With a `segment.ms` or `min.compaction.lag.ms` that is longer than any run.
-    LateCompaction,
+    /// Compaction with a `segment.ms` that is longer than any run.
+    LongSegments,
+    /// Compaction with such a `min.compaction.lag.ms`.
+    CompactionLag,
     Retention,
     Proofs,
     Tier,

@@ -52,6 +52,8 @@ pub struct Model {
     pub audits: Vec<Audit>,
     pub outputs: Vec<Outputs>,
     pub copies: Vec<Copies>,
+    /// For the reader of a failure: changes of settings, and what runners have reported.
+    pub notes: Vec<(Tick, String)>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

@@ -101,7 +101,12 @@ fn check_key(log: &Log<'_>, read: &Read, fates: &BTreeMap<Number, Fate>, finding
             findings.add("removed-key-listed", || read.describe());
         }
     } else if read.is_gone {
-        let cleaners = [Feature::Retention, Feature::Compaction, Feature::LateCompaction];
+        let cleaners = [
+            Feature::Retention,
+            Feature::Compaction,
+            Feature::LongSegments,
+            Feature::CompactionLag,
+        ];
         let is_cleaned = cleaners.iter().any(|it| log.life.since(*it) < ended);
         if !is_cleaned && fates.clone().all(|it| it.may_be_trimmed > ended) {
             let is_erased = fates.any(|it| it.may_be_erased < ended);
@@ -152,8 +157,10 @@ impl Fate {
             Some("record-missing")
         } else if life.since(Feature::Compaction) < ended {
             is_last.then_some("last-record-compacted")
-        } else if life.since(Feature::LateCompaction) < ended {
-            Some("compacted-early")
+        } else if life.since(Feature::LongSegments) < ended {
+            Some("compacted-before-segment-ms")
+        } else if life.since(Feature::CompactionLag) < ended {
+            Some("compacted-before-lag")
         } else {
             Some("record-missing")
         }

@@ -170,7 +170,12 @@ fn a_value_does_not_outlive_its_tombstone() {
 
 #[test]
 fn an_update_stays_for_as_long_as_the_settings_say() {
-    for (setting, kinds) in [(F::Compaction, &[][..]), (F::LateCompaction, &["compacted-early"])] {
+    for (setting, kinds) in [
+        (F::Compaction, &[][..]),
+        (F::LongSegments, &["compacted-before-segment-ms"]),
+        (F::CompactionLag, &["compacted-before-lag"]),
+        (F::Keys, &["record-missing"]),
+    ] {
         let mut history = History::with(&[setting]);
         let [_, last] = [1, 1].map(|key| history.append(key));
         history.read(F::Fetch, &[last]);

@@ -10,10 +10,11 @@ use super::Plan;
 use crate::model::Feature;
 
 /// Each is left out of a third of the runs.
-const OPTIONAL: [Feature; 13] = [
+const OPTIONAL: [Feature; 14] = [
     Feature::VersionHeader,
     Feature::Compaction,
-    Feature::LateCompaction,
+    Feature::LongSegments,
+    Feature::CompactionLag,
     Feature::Retention,
     Feature::Proofs,
     Feature::Tier,

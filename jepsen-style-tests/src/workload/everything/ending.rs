@@ -153,6 +153,8 @@ impl Session {
             self.shared.report("read-path-fails", format!("the outputs of rules: {error}"));
         }
         self.shared.model.borrow_mut().outputs.extend(last);
+        let offsets = self.client.groups().fetch(FIRST_RULE_GROUP, &[]).await;
+        self.shared.note(format!("the first rule is at {offsets:?}"));
         result.is_ok()
     }
 

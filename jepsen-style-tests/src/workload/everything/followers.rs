@@ -26,6 +26,9 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The handler fails on one record of so many.
 const FAILS_EVERY: usize = 23;
 
+/// A runner's further reports are dropped while so many wait.
+const LINES_MAX: usize = 64;
+
 /// The last two only make copies of events: as rejections, and in their state.
 const RULES: &str = r#"
 name = "all"
@@ -96,14 +99,26 @@ impl Session {
             return;
         }
         let rules = Arc::new(Rules::parse(RULES).expect("they are right"));
+        let (sender, mut lines) = tokio::sync::mpsc::channel(LINES_MAX);
         let options = RunOptions {
             client: String::new(),
             instance_id: None,
             session_timeout: SESSION_TIMEOUT,
-            report: Arc::new(|line| tracing::info!(line, "a runner reports")),
+            report: Arc::new(move |line| drop(sender.try_send(line.to_owned()))),
         };
         let run = quipu_rules::run(self.client.clone(), rules, options, std::future::pending());
-        if let Err(error) = run.boxed_local().await {
+        let note_lines = async {
+            while let Some(line) = lines.recv().await {
+                self.shared.note(line);
+            }
+        };
+        let mut run = run.boxed_local();
+        let ended = tokio::select! {
+            biased;
+            ended = &mut run => ended,
+            () = note_lines => run.await,
+        };
+        if let Err(error) = ended {
             let what = format!("{:#}", anyhow::Error::from(error));
             let is_condition = what.contains("KEYS_NOT_INDEXED");
             self.shared

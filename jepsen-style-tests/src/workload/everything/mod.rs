@@ -164,6 +164,10 @@ impl EverythingWorkload {
         self.clock.get()
     }
 
+    fn note(&self, text: String) {
+        self.model.borrow_mut().notes.push((self.tick(), text));
+    }
+
     fn report(&self, kind: &'static str, what: String) {
         self.findings.borrow_mut().add(kind, || what);
     }

@@ -23,11 +23,8 @@ const SETTINGS: [(Feature, Settings); 10] = [
     (Feature::Proofs, &[("proofs", "on")]),
     (Feature::Tier, &[("local.retention.bytes", "3000"), ("remote.storage.enable", "true")]),
     (Feature::Tier, &[("local.retention.ms", "0"), ("remote.storage.enable", "true")]),
-    (Feature::LateCompaction, &[("min.compaction.lag.ms", "86400000"), COMPACT]),
-    (
-        Feature::LateCompaction,
-        &[("segment.ms", "86400000"), ("segment.bytes", "100000000"), COMPACT],
-    ),
+    (Feature::CompactionLag, &[("min.compaction.lag.ms", "86400000"), COMPACT]),
+    (Feature::LongSegments, &[("segment.ms", "86400000"), ("segment.bytes", "100000000"), COMPACT]),
     (
         Feature::Compaction,
         &[
@@ -132,7 +129,7 @@ impl Session {
     fn may_set(&self, feature: Feature, is_compacted: bool) -> bool {
         let is_excluded = match feature {
             Feature::UniqueIds => true,
-            Feature::LateCompaction => is_compacted,
+            Feature::LongSegments | Feature::CompactionLag => is_compacted,
             _ => false,
         };
         self.shared.plan.has(feature) && !is_excluded
@@ -147,6 +144,7 @@ impl Session {
 
     async fn alter(&mut self, topic: usize, settings: Settings) {
         let settings = || settings.iter().copied().map(owned);
+        self.shared.note(format!("topic {topic} gets {:?}", Vec::from_iter(settings())));
         while let Err(error) = self.client.admin().alter_topic(TOPICS[topic], settings()).await {
             if matches!(error, AdminError::UnknownTopic { .. }) {
                 return;
