@@ -65,6 +65,8 @@ pub enum Feature {
     KeyBackward,
     KeyList,
     Aggregate,
+    /// An aggregate that is loaded from its snapshot.
+    Snapshot,
     Proof,
     KafkaCommitted,
     KafkaUncommitted,

@@ -15,6 +15,16 @@ pub struct HandlerCall {
     pub is_handled: bool,
 }
 
+/// What a fetch of any group's offsets has returned for a partition.
+#[derive(Debug, Clone, Serialize)]
+pub struct GroupOffset {
+    pub group: &'static str,
+    pub topic: usize,
+    pub partition: u32,
+    pub offset: u64,
+    pub span: Span,
+}
+
 /// The offsets of the handler's group in a topic, and its dead letters as read AFTER those.
 #[derive(Debug, Clone, Serialize)]
 pub struct Audit {
@@ -58,6 +68,18 @@ impl Outputs {
     }
 }
 
+/// No group is beyond a partition's end, as it would be with an offset of an earlier life.
+pub(super) fn check_offsets(log: &Log<'_>, findings: &mut Findings) {
+    for it in &log.model.group_offsets {
+        let end = next_fetch(log, it.partition, it.span.ended).and_then(|read| read.high_watermark);
+        if log.model.life_during(it.topic, it.span) == Some(log.index)
+            && end.is_some_and(|end| end < it.offset)
+        {
+            findings.add("group-beyond-end", || format!("{it:?}, but the end is {end:?}"));
+        }
+    }
+}
+
 /// The group's offset passes only records that were handled since the last seek, or are letters.
 pub(super) fn check_handler(log: &Log<'_>, findings: &mut Findings) {
     let model = log.model;
@@ -76,11 +98,8 @@ pub(super) fn check_handler(log: &Log<'_>, findings: &mut Findings) {
         let (handled, failed) = (numbers(true), numbers(false));
         for (&partition, &end) in &audit.offsets {
             // What a later read has was there when the group passed it.
-            let is_later = |read: &&&Read| {
-                (read.path, read.partition) == (Feature::Fetch, partition)
-                    && read.span.began > audit.span.ended
-            };
-            let records = log.reads.iter().find(is_later).into_iter().flat_map(|it| &it.records);
+            let records =
+                next_fetch(log, partition, audit.span.ended).into_iter().flat_map(|it| &it.records);
             for &Seen { number, offset, .. } in records.filter(|it| it.offset < end) {
                 let mut of_key = log.of_key(model.records[number].key);
                 let kind = match (handled.contains(&number), audit.letters.contains(&number)) {
@@ -156,4 +175,9 @@ pub(super) fn check_copies(model: &Model, logs: &[Log<'_>], findings: &mut Findi
             }
         }
     }
+}
+
+fn next_fetch<'a>(log: &Log<'a>, partition: u32, after: Tick) -> Option<&'a Read> {
+    let mut fetches = log.reads.iter().copied().filter(|read| read.path == Feature::Fetch);
+    fetches.find(|read| read.partition == partition && read.span.began > after)
 }

@@ -24,7 +24,7 @@ use std::ops::Range;
 use serde::Serialize;
 
 pub use self::features::{Feature, Pairs};
-pub use self::followers::{Audit, Copies, HandlerCall, Outputs};
+pub use self::followers::{Audit, Copies, GroupOffset, HandlerCall, Outputs};
 use self::log::Log;
 
 /// Orders the starts and ends of all calls. No two are equal, and none is 0.
@@ -49,6 +49,7 @@ pub struct Model {
     pub seeks: Vec<(usize, Tick)>,
     /// When the group of a rule lost its offsets.
     pub expiries: Vec<Tick>,
+    pub group_offsets: Vec<GroupOffset>,
     pub audits: Vec<Audit>,
     pub outputs: Vec<Outputs>,
     pub copies: Vec<Copies>,
@@ -195,6 +196,7 @@ impl Model {
         for log in &logs {
             reads::check(log, &mut verdict.findings);
             versions::check(log, &mut verdict.findings);
+            followers::check_offsets(log, &mut verdict.findings);
             followers::check_handler(log, &mut verdict.findings);
             verdict.pairs.add_log(log);
         }

@@ -74,10 +74,14 @@ fn check_returned(
     // A replica that has a record has also applied all that ended before its append began.
     let appends = read.records.iter().map(|it| log.model.append_of(it.number).span.began);
     let as_of = if read.is_linearizable { read.span.began } else { appends.max().unwrap_or(0) };
+    // A snapshot exists in order to outlast retention.
+    let is_snapshot = read.path == Feature::Snapshot;
     for seen in &read.records {
         let fate = fates.get(&seen.number);
         let kind = match fate {
             _ if !read.selects(&log.model.records[seen.number]) => "record-not-asked-for",
+            Some(fate) if fate.is_erased < as_of && is_snapshot => "erased-in-snapshot",
+            _ if is_snapshot => continue,
             Some(fate) if fate.is_erased < as_of => "erased-record-read",
             Some(fate) if fate.is_trimmed < as_of => "trimmed-record-read",
             Some(fate) if fate.is_removed < as_of => "removed-record-returned",

@@ -279,6 +279,36 @@ fn a_record_waits_behind_a_letter_of_its_own_life_until_a_seek() {
 }
 
 #[test]
+fn a_new_topic_has_no_offset_of_the_old_one() {
+    let mut history = History::with(&[]);
+    let old = history.append(1);
+    let note = |history: &mut History, seen: &[Number]| {
+        let offset =
+            GroupOffset { group: "g", topic: 0, partition: 0, offset: 1, span: history.span() };
+        history.model.group_offsets.push(offset);
+        history.read(F::Fetch, seen);
+    };
+    note(&mut history, &[old]);
+    history.assert_right();
+    history.begin_life(&[], None);
+    note(&mut history, &[]);
+    assert_eq!(history.kinds(), ["group-beyond-end"]);
+}
+
+#[test]
+fn a_snapshot_outlasts_a_trim_but_no_erasure() {
+    let mut history = History::with(&[F::Keys]);
+    let (record, span) = (history.append(1), history.span());
+    history.model.trims.push(Trim { topic: 0, partition: 0, before: 1, span });
+    history.read(F::Snapshot, &[record]);
+    history.assert_right();
+    history.read(F::Fetch, &[record]);
+    history.erase(1);
+    history.read(F::Snapshot, &[record]);
+    assert_eq!(history.kinds(), ["erased-in-snapshot", "trimmed-record-read"]);
+}
+
+#[test]
 fn rules_emit_once_and_go_on_after_an_expiry() {
     let mut history = History::with(&[]);
     let both = [1, 2].map(|key| history.append(key));

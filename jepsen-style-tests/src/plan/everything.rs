@@ -10,8 +10,7 @@ use super::Plan;
 use crate::model::Feature;
 
 /// Each is left out of a third of the runs.
-const OPTIONAL: [Feature; 14] = [
-    Feature::VersionHeader,
+const OPTIONAL: [Feature; 13] = [
     Feature::Compaction,
     Feature::LongSegments,
     Feature::CompactionLag,
@@ -45,8 +44,11 @@ impl EverythingPlan {
 impl Plan {
     /// Most seeds keep few of their faults, because under all of them few steps would end.
     pub(super) fn with_everything(mut self, rng: &mut fastrand::Rng) -> Self {
+        let mut without = BTreeSet::from_iter(OPTIONAL.into_iter().filter(|_| rng.u8(..3) == 0));
+        // One such record would stop all rules of a runner that copied its header.
+        without.extend(rng.bool().then_some(Feature::VersionHeader));
         let everything = EverythingPlan {
-            without: OPTIONAL.into_iter().filter(|_| rng.u8(..3) == 0).collect(),
+            without,
             letters_hold_keys: rng.bool(),
             waits_for_expiry: rng.u8(..8) == 0,
         };

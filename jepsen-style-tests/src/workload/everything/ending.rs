@@ -59,6 +59,10 @@ impl Session {
         }
         let topic = self.worker.rng.usize(..TOPICS.len());
         self.time_end_offset(topic).boxed_local().await;
+        if self.shared.plan.has(Feature::Erasure) {
+            // Its key is most likely that of the partition's last record.
+            self.erase(1 - topic).boxed_local().await;
+        }
         if self.shared.plan.has(Feature::Compaction) {
             self.compact_soon(topic).await;
             let key = self.worker.rng.u32(..KEYS);
@@ -153,8 +157,7 @@ impl Session {
             self.shared.report("read-path-fails", format!("the outputs of rules: {error}"));
         }
         self.shared.model.borrow_mut().outputs.extend(last);
-        let offsets = self.client.groups().fetch(FIRST_RULE_GROUP, &[]).await;
-        self.shared.note(format!("the first rule is at {offsets:?}"));
+        drop(self.group_offsets(FIRST_RULE_GROUP).await);
         result.is_ok()
     }
 

@@ -15,7 +15,7 @@ use super::records::{batch, number_of, secret_in};
 use super::write::is_refusal;
 use super::{PARTITIONS, Session, TOPICS};
 use crate::kafka::{Isolation, fetch_page};
-use crate::model::{Audit, Copies, Feature, HandlerCall, Outputs, Span};
+use crate::model::{Audit, Copies, Feature, GroupOffset, HandlerCall, Outputs, Span};
 
 pub(super) const HANDLER_GROUP: &str = "handlers";
 pub(super) const FIRST_RULE_GROUP: &str = "all.first";
@@ -144,11 +144,26 @@ impl Session {
         Ok(())
     }
 
+    /// Notes a group's offsets in both topics, and returns them.
+    pub(super) async fn group_offsets(
+        &self,
+        group: &'static str,
+    ) -> anyhow::Result<Vec<GroupOffset>> {
+        let (began, fetched) = (self.shared.tick(), self.client.groups().fetch(group, &[]).await?);
+        let span = Span { began, ended: self.shared.tick() };
+        let offsets = Vec::from_iter(fetched.into_iter().filter_map(|it| {
+            let topic = TOPICS.iter().position(|name| *name == it.topic)?;
+            Some(GroupOffset { group, topic, partition: it.partition, offset: it.offset, span })
+        }));
+        self.shared.model.borrow_mut().group_offsets.extend(offsets.iter().cloned());
+        Ok(offsets)
+    }
+
     /// Notes how far the handler has come in a topic, and returns that.
     pub(super) async fn audit(&self, topic: usize) -> anyhow::Result<Audit> {
         let began = self.shared.tick();
-        let offsets = self.client.groups().fetch(HANDLER_GROUP, &[]).await?.into_iter();
-        let offsets = offsets.filter(|it| it.topic == TOPICS[topic]);
+        let offsets = self.group_offsets(HANDLER_GROUP).await?.into_iter();
+        let offsets = offsets.filter(|it| it.topic == topic);
         let letters = self.client.dead_letters(HANDLER_GROUP).list().await?.letters;
         let audit = Audit {
             topic,

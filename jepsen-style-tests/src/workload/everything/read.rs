@@ -4,31 +4,35 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, join_all};
 use quipu_client::{
     Aggregate, ConsumedRecord, FetchOptions, FindOptions, Moment, Position, ProveRequest,
-    ReadError, ReadKeyOptions, ReadLevel, Repository, RepositoryError, Sought, TopicPartition,
-    VersionedRecord,
+    ReadError, ReadKeyOptions, ReadLevel, Repository, RepositoryError, Snapshots, Sought,
+    TopicPartition, VersionedRecord,
 };
 use quipu_proof::Proof;
 use tokio::time::timeout;
 
+use super::records::number_of;
 use super::{KEYS, PARTITIONS, Session, TOPICS, partition_of};
 use crate::kafka::{Isolation, KafkaError, ResponseError, fetch_page};
-use crate::model::{Feature, Read, Seen, Selector};
+use crate::model::{Feature, Number, Read, Seen, Selector};
 
 /// The operator waits no longer for a path that a fault or an open transaction holds up.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(1_500);
+/// The topic of the aggregates' snapshots.
+pub(super) const SNAPSHOTS: &str = "snapshots";
 /// The ids of one search.
 const IDS_MAX: usize = 1_000;
 
 /// A topic and a partition.
 type Place = (usize, u32);
 
-/// An aggregate that keeps its events.
+/// An aggregate that keeps the numbers and offsets of its events.
 #[derive(Clone, Default)]
-struct History(Vec<ConsumedRecord>);
+struct History(Vec<(Number, u64)>);
 
 impl Session {
     pub(super) async fn read_often(mut self) {
@@ -58,7 +62,9 @@ impl Session {
         use Feature as F;
         let setting = match path {
             F::Find => Some(F::EventIndex),
-            F::KeyForward | F::KeyBackward | F::KeyList | F::Aggregate => Some(F::Keys),
+            F::KeyForward | F::KeyBackward | F::KeyList | F::Aggregate | F::Snapshot => {
+                Some(F::Keys)
+            }
             F::Proof => Some(F::Proofs),
             _ => None,
         };
@@ -175,12 +181,18 @@ impl Session {
             let selector = Selector::Key(key);
             let mut read = Read { selector, is_complete: true, ..self.begin_read(path, place) };
             let (topic, key) = (TOPICS[place.0], key.to_string());
-            if path == Feature::Aggregate {
-                let repository = Repository::new(&self.client, topic, History::default());
+            if matches!(path, Feature::Aggregate | Feature::Snapshot) {
+                let mut repository = Repository::new(&self.client, topic, History::default());
+                if path == Feature::Snapshot {
+                    let (topic, name) = (SNAPSHOTS.to_owned(), "history".to_owned());
+                    repository = repository.with_snapshots(Snapshots { topic, name, every: 5 });
+                }
                 match repository.load(key, Moment::Now).await {
                     Ok(loaded) => {
                         read.version = Some(loaded.version);
-                        read.records = self.identify_all(loaded.state.0);
+                        let records = loaded.state.0.into_iter();
+                        let seen = |(number, offset)| Seen { number, offset, version: None };
+                        read.records = records.map(seen).collect();
                     }
                     Err(RepositoryError::Read(ReadError::KeyGone { .. })) => {
                         (read.is_gone, read.is_complete) = (true, false);
@@ -363,7 +375,15 @@ impl Aggregate for History {
     type Error = Infallible;
 
     fn apply(&mut self, event: &ConsumedRecord) -> Result<(), Infallible> {
-        self.0.push(event.clone());
+        self.0.extend(number_of(&event.headers).map(|number| (number, event.offset)));
         Ok(())
+    }
+
+    fn snapshot(&self) -> Option<Bytes> {
+        serde_json::to_vec(&self.0).ok().map(Bytes::from)
+    }
+
+    fn restored(&self, snapshot: &[u8]) -> Option<Self> {
+        serde_json::from_slice(snapshot).ok().map(Self)
     }
 }

@@ -3,10 +3,12 @@
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use futures::future::join_all;
 use quipu_client::{GroupOffset, NewTopic, Position};
 use tokio::time::timeout;
 
 use super::followers::{FIRST_RULE_GROUP, HANDLER_GROUP, OTHER_TOPICS};
+use super::read::SNAPSHOTS;
 use super::{KEYS, PARTITIONS, Session, TOPICS};
 use crate::model::{Erasure, Feature, Span, Trim};
 use crate::workload::backup::{back_up, owned};
@@ -16,25 +18,55 @@ const LEVEL: u32 = 10;
 /// The longest wait for a look that a fault holds up.
 const LOOKS_WITHIN: Duration = Duration::from_secs(1);
 
+/// Each is as likely as it is frequent here. `None` changes a setting.
+const STEPS: [Option<Feature>; 16] = {
+    use Feature::{Erasure, Expiry, Handler, Recreation, Restore, Seek, Trim};
+    let (erase, trim) = (Some(Erasure), Some(Trim));
+    [
+        erase,
+        erase,
+        erase,
+        erase,
+        trim,
+        trim,
+        Some(Recreation),
+        Some(Restore),
+        Some(Seek),
+        Some(Expiry),
+        Some(Handler),
+        None,
+        None,
+        None,
+        None,
+        None,
+    ]
+};
+
 impl Session {
     pub(super) async fn operate(mut self) {
         self.prepare().boxed_local().await;
         loop {
-            self.worker.pause(600).await;
+            self.worker.pause(400).await;
             let topic = self.worker.rng.usize(..TOPICS.len());
-            let (step, has) = (self.worker.rng.u8(..16), self.shared.plan.clone());
-            match step {
-                0..=2 if has.has(Feature::Erasure) => self.erase(topic).boxed_local().await,
-                3 | 4 if has.has(Feature::Trim) => self.trim(topic).boxed_local().await,
-                5 if has.has(Feature::Recreation) => self.replace(topic, None).boxed_local().await,
-                6 | 7 if has.has(Feature::Restore) => self.restore(topic).boxed_local().await,
-                8 if has.has(Feature::Seek) => self.seek(topic).boxed_local().await,
-                9 if has.has(Feature::Rule) => drop(self.delete_offsets().boxed_local().await),
-                10 => self.retry_letters().boxed_local().await,
-                _ => self.alter_any(topic).boxed_local().await,
+            let steps = STEPS.iter().filter(|it| it.is_none_or(|it| self.shared.plan.has(it)));
+            match self.worker.rng.choice(Vec::from_iter(steps)).and_then(|step| *step) {
+                Some(Feature::Erasure) => self.erase(topic).boxed_local().await,
+                Some(Feature::Trim) => self.trim(topic).boxed_local().await,
+                Some(Feature::Recreation) => self.replace(topic, None).boxed_local().await,
+                Some(Feature::Restore) => self.restore(topic).boxed_local().await,
+                Some(Feature::Seek) => self.seek(topic).boxed_local().await,
+                Some(Feature::Expiry) => drop(self.delete_offsets().boxed_local().await),
+                Some(_) => self.retry_letters().boxed_local().await,
+                None => self.alter_any(topic).boxed_local().await,
             }
             let (own, mut copier) = (self.clone(), self.fork());
-            let looks = async { futures::join!(own.audit(topic), copier.copy_by_kafka(topic)) };
+            let looks = async {
+                futures::join!(
+                    own.audit(topic),
+                    own.group_offsets(FIRST_RULE_GROUP),
+                    copier.copy_by_kafka(topic)
+                )
+            };
             drop(timeout(LOOKS_WITHIN, looks.boxed_local()).await);
             self.ask_all(topic).boxed_local().await;
             self.settle(topic).await;
@@ -61,16 +93,17 @@ impl Session {
         {
             self.worker.pause(300).await;
         }
-        let others =
-            OTHER_TOPICS.map(|it| self.worker.create_topic(&self.client, NewTopic::new(it, 1)));
-        futures::future::join_all(others).await;
+        let mut snapshots = NewTopic::new(SNAPSHOTS, 1);
+        snapshots.configs.extend([owned(("keys", "indexed"))]);
+        let others = OTHER_TOPICS.map(|it| NewTopic::new(it, 1)).into_iter().chain([snapshots]);
+        join_all(others.map(|it| self.worker.create_topic(&self.client, it))).await;
         let mut other = self.fork();
         futures::join!(self.settle(0), other.settle(1));
         self.shared.is_ready.set(self.worker.is_working());
     }
 
     /// Mostly erases the key of the newest record, whose transaction may still be open.
-    async fn erase(&mut self, topic: usize) {
+    pub(super) async fn erase(&mut self, topic: usize) {
         drop(timeout(LOOKS_WITHIN, self.note_copies(false)).await);
         let newest = self
             .shared

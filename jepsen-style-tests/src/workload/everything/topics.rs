@@ -107,7 +107,11 @@ impl Session {
 
     /// Turns on a random setting that the plan has, or turns one off.
     pub(super) async fn alter_any(&mut self, topic: usize) {
-        let (feature, settings) = SETTINGS[self.worker.rng.usize(..SETTINGS.len())];
+        let is_compacted = self.shared.has(topic, Feature::Compaction);
+        let possible = SETTINGS.into_iter().filter(|(it, _)| self.may_set(*it, is_compacted));
+        let Some((feature, settings)) = self.worker.rng.choice(Vec::from_iter(possible)) else {
+            return;
+        };
         let off: Settings = match feature {
             Feature::Tier => &[("remote.storage.enable", "false")],
             Feature::Retention => &[("retention.bytes", "-1")],
@@ -116,7 +120,7 @@ impl Session {
         };
         if self.shared.has(topic, feature) && !off.is_empty() && self.worker.rng.bool() {
             self.alter(topic, off).await;
-        } else if self.may_set(feature, self.shared.has(topic, Feature::Compaction)) {
+        } else {
             self.turn_on(topic, feature, settings).await;
         }
     }
