@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{anyhow, ensure};
 use futures::FutureExt as _;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -96,13 +96,16 @@ impl Session {
                 questions.push((self.fork(), path, (topic, it)));
             }
         }
-        join_all(questions.into_iter().map(|(mut own, path, place)| {
-            let ask = async move || {
-                own.fork().ask(path, place).await.with_context(|| format!("{path:?} of {place:?}"))
-            };
-            self.require("read-path-fails", DONE_WITHIN, ask).boxed_local()
-        }))
-        .await;
+        let answers = join_all(questions.into_iter().map(|(mut own, path, place)| {
+            let answer = retry(DONE_WITHIN, async move || own.fork().ask(path, place).await);
+            answer
+                .map(move |it| it.err().map(|it| format!("{path:?} of {place:?}: {it:#}")))
+                .boxed_local()
+        }));
+        let failures = Vec::from_iter(answers.await.into_iter().flatten());
+        if !failures.is_empty() {
+            self.shared.report("read-path-fails", failures.join("; "));
+        }
     }
 
     async fn await_handler(&self, topic: usize) -> anyhow::Result<()> {
@@ -154,7 +157,7 @@ impl Session {
         };
         let result = retry(DONE_WITHIN, complete).await;
         if let (Err(error), None) = (&result, &last) {
-            self.shared.report("read-path-fails", format!("the outputs of rules: {error}"));
+            self.shared.report("outputs-not-read", format!("the outputs of rules: {error}"));
         }
         self.shared.model.borrow_mut().outputs.extend(last);
         drop(self.group_offsets(FIRST_RULE_GROUP).await);
