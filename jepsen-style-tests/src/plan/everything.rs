@@ -31,7 +31,7 @@ pub struct EverythingPlan {
     pub without: BTreeSet<Feature>,
     /// The later records of a dead letter's key wait behind it.
     pub letters_hold_keys: bool,
-    /// A rule's offsets expire by themselves, which takes over a minute. Otherwise they are deleted.
+    /// A rule's offsets expire by themselves, in over a minute. Otherwise they are deleted.
     pub waits_for_expiry: bool,
 }
 

@@ -18,29 +18,17 @@ const LEVEL: u32 = 10;
 /// The longest wait for a look that a fault holds up.
 const LOOKS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Each is as likely as it is frequent here. `None` changes a setting.
-const STEPS: [Option<Feature>; 16] = {
-    use Feature::{Erasure, Expiry, Handler, Recreation, Restore, Seek, Trim};
-    let (erase, trim) = (Some(Erasure), Some(Trim));
-    [
-        erase,
-        erase,
-        erase,
-        erase,
-        trim,
-        trim,
-        Some(Recreation),
-        Some(Restore),
-        Some(Seek),
-        Some(Expiry),
-        Some(Handler),
-        None,
-        None,
-        None,
-        None,
-        None,
-    ]
-};
+/// Each step with its weight. `None` changes a setting, and `Handler` retries the dead letters.
+const STEPS: [(Option<Feature>, usize); 8] = [
+    (Some(Feature::Erasure), 4),
+    (Some(Feature::Trim), 3),
+    (Some(Feature::Recreation), 3),
+    (Some(Feature::Restore), 2),
+    (Some(Feature::Seek), 2),
+    (Some(Feature::Expiry), 1),
+    (Some(Feature::Handler), 1),
+    (None, 5),
+];
 
 impl Session {
     pub(super) async fn operate(mut self) {
@@ -48,8 +36,10 @@ impl Session {
         loop {
             self.worker.pause(400).await;
             let topic = self.worker.rng.usize(..TOPICS.len());
-            let steps = STEPS.iter().filter(|it| it.is_none_or(|it| self.shared.plan.has(it)));
-            match self.worker.rng.choice(Vec::from_iter(steps)).and_then(|step| *step) {
+            let steps =
+                STEPS.into_iter().flat_map(|(step, weight)| std::iter::repeat_n(step, weight));
+            let steps = steps.filter(|it| it.is_none_or(|it| self.shared.plan.has(it)));
+            match self.worker.rng.choice(Vec::from_iter(steps)).flatten() {
                 Some(Feature::Erasure) => self.erase(topic).boxed_local().await,
                 Some(Feature::Trim) => self.trim(topic).boxed_local().await,
                 Some(Feature::Recreation) => self.replace(topic, None).boxed_local().await,
