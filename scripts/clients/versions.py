@@ -99,7 +99,7 @@ def reported(program: Program) -> list[Write]:
 def verify(writes: list[Write], log: list[str]) -> str:
     """Compares what the writers were told with the log, whose lines are a value and its header."""
     for version, line in enumerate(log):
-        if not line.endswith(f"-{version} quipu-expected-version={version}"):
+        if not line.endswith(f"-{version} quipu-previous-version={version}"):
             raise Failed(f"record {version + 1} did not expect version {version}: {line}")
     copies = Counter(line.split()[0] for line in log)
     conflicted, recovered = set(), set()

@@ -293,7 +293,7 @@ fn of_two_events_with_the_id_of_a_cause_a_trace_takes_that_of_the_same_source() 
 fn a_copy_can_leave_out_the_conditions_of_its_records() {
     let folder = tempfile::tempdir().unwrap();
     let local = LocalCluster::start(folder.path());
-    run(&local, "topic create t --set keys=indexed", "");
+    run(&local, "topic create t --set keys=indexed --set expected.version.header=kept", "");
     run(&local, "append t -k a -H Quipu-Expected-Version=0 -H other=1", "placed");
     let (copy, _) = run(&local, "read t -o json", "");
     assert!(local.fail(&words("append t -i json"), &copy).contains("KEY_VERSION_CONFLICT"));

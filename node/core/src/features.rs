@@ -156,6 +156,8 @@ impl FeatureLevel {
     /// A coordinator's leader chooses the transactional ids that are forgotten, and the cluster has
     /// `transaction.max.timeout.ms`.
     pub const TRANSACTION_LIMITS: FeatureLevel = FeatureLevel(10);
+    /// Leaders rename the header by which a record has expected a version.
+    pub const RENAMED_CONDITIONS: FeatureLevel = FeatureLevel(10);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -5,11 +5,12 @@
 //!
 //! - `setting`: the settings that have an effect; `stored`: their encoding;
 //! - `event_formats`: the settings that say how events are written; `latency`: the latency target;
-//! - `compaction`: the settings of compaction and proofs;
+//! - `compaction`: the settings of compaction and proofs; `conditions`: the header of a condition;
 //! - `edits`: client requests, which may use all of [Kafka's settings](crate::settings).
 
 mod cleanup;
 mod compaction;
+mod conditions;
 mod edits;
 mod event_formats;
 mod events;
@@ -194,8 +195,9 @@ impl TopicConfig {
         let own = Setting::ALL.into_iter().map(|setting| (setting.name(), self.text(setting)));
         let is_other =
             |(name, _): &(&str, &str)| Setting::ALL.iter().all(|setting| setting.name() != *name);
-        let is_shown =
-            |it: &(&str, &str)| ![compaction::COMPACTS, remote::RESTORED].contains(&it.0);
+        let is_shown = |it: &(&str, &str)| {
+            ![compaction::COMPACTS, conditions::STORED, remote::RESTORED].contains(&it.0)
+        };
         let others = self.overrides.iter().filter(is_other).filter(is_shown);
         let mut pairs: Vec<(&str, String)> = own.collect();
         pairs.extend(others.map(|(name, value)| (name, value.to_owned())));
@@ -398,7 +400,7 @@ fn signed(value: u64) -> i64 {
 pub fn is_own_setting(name: &str) -> bool {
     Setting::from_name(name).is_ok()
         || event_format_setting(name).is_some()
-        || [latency::LATENCY_P99, compaction::PROOFS].contains(&name)
+        || [latency::LATENCY_P99, compaction::PROOFS, conditions::HEADER].contains(&name)
 }
 
 fn known_names() -> String {
@@ -407,6 +409,7 @@ fn known_names() -> String {
         event_formats::IDS_SCOPE,
         latency::LATENCY_P99,
         compaction::PROOFS,
+        conditions::HEADER,
     ]);
     Vec::from_iter(names.chain(paths)).join(", ")
 }
@@ -471,7 +474,8 @@ mod tests {
                     retention.bytes, max.batch.bytes, checkpoint.bytes, checkpoint.ms, keys, \
                     cleanup.policy, events, ids, ids.window.ms, partitioner, \
                     message.timestamp.type, message.timestamp.before.max.ms, \
-                    message.timestamp.after.max.ms, ids.scope, latency.p99, proofs, event.id.path, \
+                    message.timestamp.after.max.ms, ids.scope, latency.p99, proofs, \
+                    expected.version.header, event.id.path, \
                     event.source.path, event.type.path, event.subject.path, event.time.path, \
                     event.correlation.path, event.cause.path, and Kafka's topic settings";
         assert_eq!(error, text);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use node_core::features::FeatureLevel;
 use node_core::limits::EXPECTED_VERSIONS_MAX;
 use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash, RecordCondition};
+use quipu_batch::conditions::{EXPECTED_VERSION, is_condition};
 use quipu_batch::{RecordView, Records};
 use quipu_proto::v1::ErrorCode;
 
@@ -16,9 +17,6 @@ use super::error::ApiError;
 use super::validate::Rules;
 use node_replica::partition::decode;
 use node_runtime::limits;
-
-/// The header by which a record expects a version (docs/adr/0013-expected-versions-in-headers.md).
-const EXPECTED_VERSION: &str = "quipu-expected-version";
 
 /// A key and its version: the number of records it ever had in its partition, 0 if it had none.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,8 +54,7 @@ pub(super) fn of_batch(
 
 /// The values of a record's headers that expect a version.
 pub(super) fn expected_versions<'a>(record: &RecordView<'a>) -> impl Iterator<Item = &'a [u8]> {
-    let is_condition = |name: &[u8]| name.eq_ignore_ascii_case(EXPECTED_VERSION.as_bytes());
-    let headers = record.headers.clone().filter(move |(name, _)| is_condition(name));
+    let headers = record.headers.clone().filter(|(name, _)| is_condition(name));
     headers.map(|(_, value)| value.unwrap_or_default())
 }
 

@@ -53,7 +53,7 @@ pub(super) struct Rules {
 
 /// A validated batch, ready to be proposed. It keeps no decompressed records in memory.
 pub(super) struct Validated {
-    /// The batch, with the header's maximum timestamp corrected if it was wrong.
+    /// The batch, with the header's maximum timestamp corrected and its conditions renamed.
     pub(super) batch: Bytes,
     pub(super) keys: Option<BatchKeys>,
     pub(super) ids: Option<BatchIds>,
@@ -168,6 +168,14 @@ impl Rules {
         }
         let keys = keys::of_batch(self, records, found.has_conditions)?;
         let ids = ids::of_batch(self, records)?;
+        let batch = if found.has_conditions && self.config.renames_conditions() {
+            // The records are valid, so only their new compression can fail, by being too large.
+            let limit = self.config.max_batch_bytes;
+            quipu_batch::conditions::renamed(&batch, records)
+                .map_err(|_| ApiError::batch_too_large(records.plain_bytes(), limit))?
+        } else {
+            batch
+        };
         let batch = match found.timestamp_max {
             Some(max) if max != records.header().max_timestamp_ms => {
                 quipu_batch::with_max_timestamp(&batch, max)

@@ -37,7 +37,7 @@ pub(crate) const MAX_TIMESTAMP: Range<usize> = 35..43;
 pub(crate) const PRODUCER: Range<usize> = 43..57;
 pub(crate) const MAGIC_V2: u8 = 2;
 
-const CODEC_MASK: u16 = 0b111;
+pub(crate) const CODEC_MASK: u16 = 0b111;
 pub(crate) const LOG_APPEND_TIME: u16 = 1 << 3;
 pub(crate) const TRANSACTIONAL: u16 = 1 << 4;
 pub(crate) const CONTROL: u16 = 1 << 5;

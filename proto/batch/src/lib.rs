@@ -20,6 +20,7 @@
 
 mod builder;
 mod codec;
+pub mod conditions;
 mod envelope;
 mod error;
 mod header;

@@ -90,6 +90,11 @@ impl Records {
     pub fn plain_bytes(&self) -> usize {
         HEADER_BYTES + self.body.len()
     }
+
+    /// The encoded records, of which every view is a slice.
+    pub(crate) fn body(&self) -> &[u8] {
+        &self.body
+    }
 }
 
 impl Iterator for Records {

@@ -1,6 +1,7 @@
 //! Builds the events that a rule emits: CloudEvents in binary mode that name their cause.
 
 use bytes::Bytes;
+use quipu_batch::conditions::{PREVIOUS_VERSION, is_condition};
 use quipu_batch::{Header, Record, names};
 use quipu_cel::Expression;
 use quipu_client::ProduceRecord;
@@ -75,6 +76,8 @@ impl Draft {
         record.headers.retain(|header| OWN_HEADERS.iter().all(|own| header.name != own));
         // This lists attributes that the original lacks, and that the output may have.
         record.headers.retain(|header| header.name != "quipu_ce_null");
+        // These are about the key's version in the input's topic.
+        record.headers.retain(|it| !is_condition(&it.name) && it.name != PREVIOUS_VERSION);
         Draft { record, cause: Cause::of(input) }
     }
 
@@ -198,4 +201,18 @@ pub(crate) fn size_bytes(record: &ProduceRecord) -> usize {
     let (key, value) = (record.key.as_deref(), record.value.as_deref());
     let headers = record.headers[..].into();
     100 + quipu_batch::RecordView { key, value, headers, ..Default::default() }.size_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_has_no_header_about_the_version_of_its_original() {
+        let names = ["Quipu-Expected-Version", PREVIOUS_VERSION, "other"];
+        let headers = names.map(|name| Header::new(name, "0"));
+        let record = quipu_batch::RecordView { headers: headers[..].into(), ..Default::default() };
+        let input = Input { topic: "in", topic_id: "5c1f", event: &Event::new(0, record) };
+        assert_eq!(Draft::copy(input).record.headers, headers[2..]);
+    }
 }

@@ -24,6 +24,7 @@ impl TopicConfig {
             config.partitioner = Some(Partitioner::Murmur2);
         }
         config.default_ids_scope(level);
+        config.default_conditions(false, level);
         config.confirm_cleanup(None, level);
         Ok(config)
     }
@@ -41,6 +42,7 @@ impl TopicConfig {
         next.edit(edits, cluster)?;
         self.check_change(&next)?;
         self.check_event_identity(&next)?;
+        next.note_stored_conditions(self);
         Ok(next)
     }
 
@@ -71,6 +73,8 @@ impl TopicConfig {
                 self.edit_latency(edit)?;
             } else if edit.name == PROOFS {
                 self.edit_proofs(edit)?;
+            } else if edit.name == super::conditions::HEADER {
+                self.edit_conditions(edit)?;
             } else {
                 self.edit_own(Setting::from_name(&edit.name)?, edit, cluster)?;
             }

@@ -147,6 +147,9 @@ pub(super) fn check_level(metadata: &MetadataState, config: &TopicConfig) -> Api
     if config.has_proofs() && metadata.level() < FeatureLevel::BLOCKS {
         return Err(ApiError::level_too_low(FeatureLevel::BLOCKS));
     }
+    if config.renames_conditions() && metadata.level() < FeatureLevel::RENAMED_CONDITIONS {
+        return Err(ApiError::level_too_low(FeatureLevel::RENAMED_CONDITIONS));
+    }
     if config.latency_p99_ms().is_some() && metadata.level() < FeatureLevel::SETTINGS {
         return Err(ApiError::level_too_low(FeatureLevel::SETTINGS));
     }
@@ -255,6 +258,7 @@ fn plan_topic(
     let name = name.clone();
     let mut config = config.map_err(|error| invalid_config(&error))?;
     config.confirm_cleanup(Some(edits), metadata.level());
+    config.default_conditions(topic.config.keys_indexed, metadata.level());
     check_level(metadata, &config)?;
     if metadata.level() >= FeatureLevel::SETTINGS {
         let is_changed = config != topic.config;

@@ -160,6 +160,7 @@ impl ClusterNode {
                 let edited = config.edited(&edits, own.settings());
                 config = edited.map_err(|error| refused(format!("topic {name}: {error}")))?;
                 config.confirm_cleanup(Some(&edits), own.level());
+                config.default_conditions(old.config.keys_indexed, own.level());
             }
             let partitions = count(old.partitions.len());
             config.set_restored_from(plan_name, partitions);
