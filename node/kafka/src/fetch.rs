@@ -3,6 +3,7 @@
 //! Fetch sessions are not supported: every response has session id 0, so clients name all their
 //! partitions in each request.
 
+mod conditions;
 mod gaps;
 mod requested;
 
@@ -18,6 +19,7 @@ use kafka_protocol::messages::fetch_request::FetchPartition;
 use kafka_protocol::messages::fetch_response::{AbortedTransaction, PartitionData};
 use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse};
 use node_core::ids::RackName;
+use node_core::metadata::TopicRecord;
 use parking_lot::Mutex;
 use quipu_proto::v1::ErrorCode;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
@@ -67,7 +69,7 @@ struct ObservedReplica {
     partition: Arc<Partition>,
     high_watermark: u64,
     was_leader: bool,
-    /// Whether the records of all offsets that were read are removed.
+    /// Whether offsets were read, but the consumer gets no record of them.
     is_gap: bool,
 }
 
@@ -97,8 +99,6 @@ struct FetchPass {
     partitions: Vec<PartitionData>,
     observed: Vec<ObservedReplica>,
     bytes: usize,
-    /// The part of those that only covers gaps. It ends no wait, or some clients would spin.
-    gap_bytes: usize,
     /// Whether to respond without waiting: there is an error or redirect, or a partition has
     /// reached its limit.
     is_due: bool,
@@ -176,9 +176,9 @@ async fn answer(
         let wait_policy =
             if is_alone { WaitPolicy { is_alone, bytes_min, wait: left } } else { NO_WAIT };
         let pass = read_all(&mut reading, &targets, bytes_max, wait_policy).await;
-        let enough = pass.is_due
-            || pass.bytes - pass.gap_bytes >= bytes_min
-            || (is_alone && pass.gap_bytes == 0);
+        // A single partition has waited already, unless it found only a gap.
+        let has_waited = is_alone && !pass.observed.iter().any(|observed| observed.is_gap);
+        let enough = pass.is_due || pass.bytes >= bytes_min || has_waited;
         if enough || Instant::now() >= until {
             let left_out = pass.left_out.filter(|_| pass.is_short);
             *fetches.left_out.lock() = left_out;
@@ -217,7 +217,7 @@ async fn read_all(
             Err(error) => Err(*error),
         };
         let data = match read {
-            Ok((name, read)) => pass.add(name, requested, read, left, reading.isolation),
+            Ok((name, read)) => pass.add(name, requested, read, left),
             Err(error) => {
                 pass.is_due = true;
                 PartitionData::default()
@@ -243,7 +243,6 @@ impl FetchPass {
         requested: &FetchPartition,
         read: Read,
         left: usize,
-        isolation: Isolation,
     ) -> PartitionData {
         let data = |log_start, stable_offset, high_watermark| {
             PartitionData::default()
@@ -260,7 +259,7 @@ impl FetchPass {
                     .with_records(Some(Bytes::new()));
             }
         };
-        let has_more = fetched.has_more(isolation);
+        let has_more = fetched.has_more();
         let is_denied = has_more && fetched.record_set.is_empty();
         // Only the first batch of a response may exceed the size limit.
         if self.bytes > 0 && (is_denied || fetched.record_set.len() > left) {
@@ -273,7 +272,6 @@ impl FetchPass {
         // Waiting adds nothing to a partition that has reached its limit.
         self.is_due |= has_more || fetched.record_set.len() >= partition_bytes_max(requested, left);
         self.bytes += fetched.record_set.len();
-        self.gap_bytes += if observed.is_gap { fetched.record_set.len() } else { 0 };
         self.observed.push(observed);
         let aborted = fetched.aborted.iter().map(|aborted| {
             AbortedTransaction::default()
@@ -355,6 +353,7 @@ async fn read(
             high_watermark: view.high_watermark,
             staleness: None,
             stable_offset: view.stable_offset,
+            readable_end: reading.isolation.end(&view),
             aborted: Vec::new(),
             is_validated: false,
         }
@@ -363,9 +362,14 @@ async fn read(
     } else {
         read_now(reading, &fetch).await?
     };
-    let is_gap = !fetched.record_set.is_empty()
-        && partition.view().sealed.is_some()
+    let is_gap = gaps::has_any(&fetched.record_set)
         && !gaps::skip(reading, &fetch, &mut fetched, memory_bytes).boxed().await?;
+    let renames = |topic: &TopicRecord| topic.config.renames_stored_conditions();
+    if !fetched.record_set.is_empty()
+        && cluster_node.metadata().topics().get(&name.topic).is_some_and(renames)
+    {
+        conditions::rename(&mut fetched).boxed().await;
+    }
     let observed =
         ObservedReplica { partition, high_watermark: fetched.high_watermark, was_leader, is_gap };
     Ok(Read::Records(epochs, fetched, observed))
@@ -396,12 +400,13 @@ async fn read_sequentially(
         Some((found, memory)) => {
             reading.memory = memory;
             let (log_start, high_watermark) = (view.log_start, view.high_watermark);
-            Fetched { log_start, stable_offset: view.stable_offset, high_watermark, ..found }
+            let (stable_offset, readable_end) = (view.stable_offset, fetch.isolation.end(&view));
+            Fetched { log_start, stable_offset, readable_end, high_watermark, ..found }
         }
         None => read_now(reading, fetch).await?,
     };
     let offset = fetched.next_offset;
-    let has_more = fetched.has_more(fetch.isolation) && bytes_max <= limits::KAFKA_AHEAD_BYTES_MAX;
+    let has_more = fetched.has_more() && bytes_max <= limits::KAFKA_AHEAD_BYTES_MAX;
     read_ahead.expect(
         position(offset),
         (is_sequential && has_more).then(|| (Arc::clone(ctx), next(offset))),

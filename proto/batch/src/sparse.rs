@@ -145,9 +145,17 @@ pub fn retain(
 #[must_use]
 pub fn without_end_gap(batch: &Bytes) -> Option<Bytes> {
     let records = crate::records(batch.clone()).ok()?;
-    let delta = records.views().last()?.ok()?.offset - records.header().base_offset;
+    with_last_offset(batch, records.views().last()?.ok()?.offset)
+}
+
+/// Returns `batch` as covering the offsets up to `last_offset`, which must not be below its last
+/// record. `None` if those are too many.
+#[must_use]
+pub fn with_last_offset(batch: &[u8], last_offset: u64) -> Option<Bytes> {
+    let delta = last_offset.checked_sub(BatchHeader::parse(batch).ok()?.base_offset)?;
+    let delta = u32::try_from(delta).ok().filter(|_| delta < OFFSETS_MAX)?;
     let mut batch = batch.to_vec();
-    (&mut batch[ATTRIBUTES.end..]).put_u32(u32::try_from(delta).ok()?);
+    (&mut batch[ATTRIBUTES.end..]).put_u32(delta);
     Some(seal(batch, 0))
 }
 

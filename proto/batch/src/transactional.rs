@@ -2,7 +2,7 @@
 
 use bytes::{BufMut as _, Bytes};
 
-use crate::header::{CONTROL, LENGTH, PRODUCER, TRANSACTIONAL};
+use crate::header::{ATTRIBUTES, CONTROL, LENGTH, PRODUCER, TRANSACTIONAL};
 use crate::stored::seal;
 use crate::{BatchBuilder, Compression, HEADER_BYTES, LENGTH_PREFIX_BYTES, Record};
 
@@ -25,6 +25,18 @@ pub fn marker(producer_id: u64, epoch: u16, commits: bool, timestamp_ms: i64) ->
 #[must_use]
 pub fn first_batch(batch: &[u8], producer_id: u64, epoch: u16) -> Bytes {
     seal(with_producer(batch, producer_id, epoch, 0), TRANSACTIONAL)
+}
+
+/// Returns a committed batch as one without a transaction or producer, which needs no marker.
+///
+/// # Panics
+/// If `batch` is shorter than a header.
+#[must_use]
+pub fn plain(batch: &[u8]) -> Bytes {
+    let mut batch = batch.to_vec();
+    batch[ATTRIBUTES.end - 1] &= !TRANSACTIONAL.to_be_bytes()[1];
+    batch[PRODUCER].fill(0xff);
+    seal(batch, 0)
 }
 
 /// What a native reader gets instead of an aborted batch: its header alone, as a control batch.

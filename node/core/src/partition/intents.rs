@@ -52,6 +52,8 @@ pub struct OpenTransactions {
     /// The intents of each producer's open transaction, oldest first. The rest is derived.
     intents: BTreeMap<ProducerId, Vec<Arc<Intent>>>,
     first_offsets: BTreeSet<(u64, ProducerId)>,
+    /// Those of the first offsets that belong to atomic appends.
+    atomic_offsets: BTreeSet<u64>,
     /// Each locked key, with the latest intent that names it.
     pub(super) keys: BTreeMap<KeyHash, Arc<Intent>>,
     /// Each locked id, with its record's offset.
@@ -75,6 +77,12 @@ impl OpenTransactions {
     #[must_use]
     pub fn oldest(&self) -> Option<&Intent> {
         self.of(self.first_offsets.first()?.1)
+    }
+
+    /// The first offset of the oldest atomic append.
+    #[must_use]
+    pub fn atomic_offset_first(&self) -> Option<u64> {
+        self.atomic_offsets.first().copied()
     }
 
     #[must_use]
@@ -141,6 +149,8 @@ impl OpenTransactions {
         let intents = self.intents.entry(producer).or_default();
         if intents.is_empty() {
             self.first_offsets.extend(intent.base_offset.map(|offset| (offset, producer)));
+            let is_atomic = intent.transaction.id.is_none();
+            self.atomic_offsets.extend(intent.base_offset.filter(|_| is_atomic));
         }
         intents.push(intent);
     }
@@ -148,6 +158,7 @@ impl OpenTransactions {
     pub(super) fn remove(&mut self, producer: ProducerId) -> Vec<Arc<Intent>> {
         if let Some(offset) = self.of(producer).and_then(|first| first.base_offset) {
             self.first_offsets.remove(&(offset, producer));
+            self.atomic_offsets.remove(&offset);
         }
         let intents = self.intents.remove(&producer).unwrap_or_default();
         for intent in &intents {

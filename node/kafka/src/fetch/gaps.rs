@@ -1,8 +1,9 @@
-//! Gives fetch responses over removed records a shape that all clients can read.
+//! Gives fetch responses over removed or hidden records a shape that all clients can read.
 //!
 //! Kafka's log always ends in records that were not compacted, and clients depend on that. KafkaJS
 //! and kafka-go don't move past a response without a record, kafka-go panics at two empty batches
-//! in a row, and librdkafka's position follows only records and markers.
+//! in a row, and librdkafka's position follows only records and markers. A lone empty batch makes
+//! kafka-python 2.0 raise an error, and can send kafka-go back to offset 1.
 
 use std::time::Duration;
 
@@ -19,8 +20,21 @@ use node_service::read::{Fetch, Fetched};
 /// Clients with an older Fetch may hand markers to the application, as kafka-go does.
 const MARKERS_VERSION_MIN: i16 = 11;
 
-/// Reads on until `fetched` has a record or a marker. Otherwise it returns `false`, and leaves the
-/// batch with the gap's end. `memory_bytes` were reserved before the partition was read.
+/// Whether a batch lacks the records of some of its offsets.
+pub(super) fn has_any(record_set: &Bytes) -> bool {
+    let mut rest = &record_set[..];
+    while let Ok(header) = BatchHeader::parse(rest) {
+        if is_sparse(&header) {
+            return true;
+        }
+        rest = rest.get(header.size_bytes()..).unwrap_or_default();
+    }
+    false
+}
+
+/// Reads on until `fetched`, which [has gaps](has_any), has a record or a marker. Otherwise it
+/// returns `false` and leaves no batch, or an empty one if the gap is too long for one fetch.
+/// `memory_bytes` were reserved before the partition was read.
 pub(super) async fn skip(
     reading: &mut FetchState<'_>,
     fetch: &Fetch,
@@ -30,8 +44,7 @@ pub(super) async fn skip(
     let (until, mut offset) = (Instant::now() + limits::KAFKA_GAP_SKIPPED_WITHIN, fetch.offset);
     loop {
         let batches = Vec::from_iter(quipu_batch::split(fetched.record_set.clone()).flatten());
-        let last = batches.last().filter(|_| batches.iter().any(|it| sparse_header(it).is_some()));
-        let Some(last) = last.cloned() else { return Ok(true) };
+        let last = batches.last().cloned().unwrap_or_default();
         let marks = reading.version >= MARKERS_VERSION_MIN;
         let kept =
             run_blocking(WorkClass::LargeBatch, move || reshape(batches, offset, marks)).await;
@@ -39,8 +52,12 @@ pub(super) async fn skip(
             fetched.record_set = kept;
             return Ok(true);
         }
-        fetched.record_set = last;
-        if !fetched.has_more(fetch.isolation) || Instant::now() >= until {
+        fetched.record_set = Bytes::new();
+        if !fetched.has_more() {
+            return Ok(false);
+        }
+        if Instant::now() >= until {
+            fetched.record_set = last;
             return Ok(false);
         }
         reading.memory.resize(memory_bytes);
@@ -50,11 +67,14 @@ pub(super) async fn skip(
             next if next.record_set.is_empty() => return Ok(false),
             next => *fetched = next,
         }
+        if !has_any(&fetched.record_set) {
+            return Ok(true);
+        }
     }
 }
 
 /// Drops the batches without a record from `offset` on. With `marks`, a gap at the end gets a
-/// marker at its last offset.
+/// marker at its last offset; otherwise the last batch of records covers it.
 fn reshape(mut batches: Vec<Bytes>, offset: u64, marks: bool) -> Bytes {
     let last_offset = |batch: &Bytes| Some(BatchHeader::parse(batch).ok()?.last_offset());
     let end = batches.last().and_then(last_offset);
@@ -70,12 +90,21 @@ fn reshape(mut batches: Vec<Bytes>, offset: u64, marks: bool) -> Bytes {
         }
         let is_gap = batches.last().and_then(last_offset) < end;
         batches.extend(end.filter(|_| is_gap).map(sparse::gap_marker));
+    } else if let (Some(last), Some(end)) = (batches.last_mut(), end)
+        && BatchHeader::parse(last).is_ok_and(|it| !it.is_control() && it.last_offset() < end)
+        && let Some(longer) = sparse::with_last_offset(last, end)
+    {
+        *last = longer;
     }
     batches.concat().into()
 }
 
 fn sparse_header(batch: &[u8]) -> Option<BatchHeader> {
-    BatchHeader::parse(batch).ok().filter(|it| it.has_gaps() && !it.is_control())
+    BatchHeader::parse(batch).ok().filter(is_sparse)
+}
+
+fn is_sparse(header: &BatchHeader) -> bool {
+    header.has_gaps() && !header.is_control()
 }
 
 #[cfg(test)]
@@ -105,7 +134,7 @@ mod tests {
                 },
             ))
         };
-        assert_eq!(ranges(5, 1, false), [(0..=2, false), (9..=11, false)]);
+        assert_eq!(ranges(5, 1, false), [(0..=2, false), (9..=14, false)]);
         assert_eq!(ranges(5, 2, true), [(9..=11, false), (14..=14, true)]);
         assert_eq!(ranges(4, 2, true), [(9..=11, false)]);
         assert_eq!(ranges(3, 2, false), []);

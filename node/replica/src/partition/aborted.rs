@@ -1,7 +1,10 @@
-//! The index of aborted transactions, and what readers get of their batches: Kafka's consumers a
-//! list by which they drop them, all others a placeholder for each.
+//! The index of aborted transactions, and what readers get of their batches: native readers a
+//! placeholder for each, and Kafka's consumers a list by which they drop them.
+//!
+//! Those consumers did not choose atomic appends, and many ignore the list. So they get an atomic
+//! append as compaction leaves it: its committed records without a transaction, and else gaps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -10,9 +13,11 @@ use node_core::ids::GroupId;
 use node_core::partition::Aborted;
 use node_core::zoo::{self, Bug};
 use parking_lot::Mutex;
+use quipu_batch::sparse::SparseBatch;
 use quipu_batch::{BatchHeader, transactional};
 
 use super::index::IndexError;
+use super::read::BatchRun;
 use super::{BatchReadError, Partition};
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
@@ -33,6 +38,9 @@ struct Memory {
     /// The rows below this offset may be gone.
     deleted_end: u64,
 }
+
+/// The first offsets of aborted transactions, by their producers and the offsets of their markers.
+struct AbortedRanges(BTreeMap<(u64, u64), u64>);
 
 impl AbortedIndex {
     pub(super) fn new(group: GroupId, engine: Arc<dyn Engine>) -> Self {
@@ -79,8 +87,8 @@ impl AbortedIndex {
 }
 
 impl Partition {
-    /// The aborted transactions that overlap these batches, none of which may be in an open one.
-    pub(super) async fn aborted_in(&self, batches: &Bytes) -> Result<Vec<Aborted>, BatchReadError> {
+    /// The aborted transactions that overlap these batches. One that is open may abort later.
+    async fn aborted_in(&self, batches: &Bytes) -> Result<Vec<Aborted>, BatchReadError> {
         let aborted_end = self.shared.view.borrow().aborted_end;
         let mut candidates = with_headers(batches)
             .map(|(_, header)| header)
@@ -94,28 +102,71 @@ impl Partition {
         found.await.map_err(IndexError::from)?.ok_or(deleted)
     }
 
-    /// Replaces the aborted ones among such batches by placeholders.
+    /// Replaces the aborted ones among batches below the stable offset by placeholders.
     pub(super) async fn hide_aborted(&self, batches: Bytes) -> Result<Bytes, BatchReadError> {
         let aborted = self.aborted_in(&batches).await?;
         if aborted.is_empty() {
             return Ok(batches);
         }
-        let starts = BTreeMap::from_iter(
-            aborted.iter().map(|it| ((it.producer.0, it.offsets.end), it.offsets.start)),
-        );
+        let ranges = AbortedRanges::of(&aborted);
         let mut visible = Vec::with_capacity(batches.len());
         for (batch, header) in with_headers(&batches) {
-            let producer = header.producer().filter(|_| header.is_transactional());
-            let next = producer
-                .and_then(|it| starts.range((it.id, header.base_offset)..(it.id, u64::MAX)).next());
-            match next {
-                Some((_, start)) if *start <= header.base_offset => {
-                    visible.extend_from_slice(&transactional::placeholder(&batch))
-                }
-                _ => visible.extend_from_slice(&batch),
+            match ranges.marker_of(&header) {
+                Some(_) => visible.extend_from_slice(&transactional::placeholder(&batch)),
+                None => visible.extend_from_slice(&batch),
             }
         }
         Ok(visible.into())
+    }
+
+    /// Leaves only the committed records of the run's atomic appends; an undecided one counts as
+    /// committed. With `lists_others`, returns Kafka's aborted transactions that have a batch here.
+    pub(super) async fn resolve_atomic(
+        &self,
+        run: &mut BatchRun,
+        lists_others: bool,
+    ) -> Result<Vec<Aborted>, BatchReadError> {
+        if run.atomic.is_empty() && !lists_others {
+            return Ok(Vec::new());
+        }
+        let mut aborted = self.aborted_in(&run.bytes).await?;
+        let (ranges, mut listed) = (AbortedRanges::of(&aborted), BTreeSet::new());
+        let copies = !run.atomic.is_empty();
+        let mut visible = Vec::with_capacity(if copies { run.bytes.len() } else { 0 });
+        for (batch, header) in with_headers(&run.bytes) {
+            let (offset, abort_marker) = (header.base_offset, ranges.marker_of(&header));
+            if run.atomic.binary_search(&offset).is_err() {
+                listed.extend(abort_marker.filter(|_| lists_others));
+                if copies {
+                    visible.extend_from_slice(&batch);
+                }
+                continue;
+            }
+            visible.extend_from_slice(&if abort_marker.is_some() || header.is_control() {
+                let gap = SparseBatch::new(offset).finish(header.last_offset() + 1);
+                gap.map_err(|error| BatchReadError::malformed(offset, &error))?
+            } else {
+                transactional::plain(&batch)
+            });
+        }
+        if copies {
+            run.bytes = visible.into();
+        }
+        aborted.retain(|it| listed.contains(&it.offsets.end));
+        Ok(aborted)
+    }
+}
+
+impl AbortedRanges {
+    fn of(aborted: &[Aborted]) -> Self {
+        Self(aborted.iter().map(|it| ((it.producer.0, it.offsets.end), it.offsets.start)).collect())
+    }
+
+    /// The offset of the abort marker, if this batch is aborted or is that marker.
+    fn marker_of(&self, header: &BatchHeader) -> Option<u64> {
+        let id = header.producer().filter(|_| header.is_transactional())?.id;
+        let ((_, end), start) = self.0.range((id, header.base_offset)..(id, u64::MAX)).next()?;
+        (*start <= header.base_offset).then_some(*end)
     }
 }
 

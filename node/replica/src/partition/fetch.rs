@@ -23,15 +23,16 @@ use node_runtime::limits;
 pub enum Isolation {
     /// Records below the stable offset, with placeholders instead of aborted batches.
     Native,
-    /// All batches below the stable offset, and the list of aborted transactions.
+    /// As `ReadUncommitted` but below the stable offset, with the list of aborted transactions.
     ReadCommitted,
+    /// All batches of Kafka's transactions, and of atomic appends only the committed records.
     ReadUncommitted,
 }
 
 impl Isolation {
     /// Where the log ends for such a reader.
-    pub fn end(self, stable_offset: u64, high_watermark: u64) -> u64 {
-        if self == Isolation::ReadUncommitted { high_watermark } else { stable_offset }
+    pub fn end(self, view: &PartitionView) -> u64 {
+        if self == Isolation::ReadUncommitted { view.decided_offset } else { view.stable_offset }
     }
 }
 
@@ -57,6 +58,8 @@ pub struct Fetched {
     pub log_start: u64,
     pub high_watermark: u64,
     pub stable_offset: u64,
+    /// Where the log [ends](Isolation::end) for this reader.
+    pub readable_end: u64,
     /// Empty unless the isolation is `ReadCommitted`.
     pub aborted: Vec<Aborted>,
     pub staleness: Option<Duration>,
@@ -110,8 +113,8 @@ pub struct OffsetsFound {
 
 impl Fetched {
     /// Whether a reader can get more batches at once.
-    pub fn has_more(&self, isolation: Isolation) -> bool {
-        self.next_offset < isolation.end(self.stable_offset, self.high_watermark)
+    pub fn has_more(&self) -> bool {
+        self.next_offset < self.readable_end
     }
 }
 
@@ -127,6 +130,7 @@ impl Partition {
         let mut staleness = self.barrier(query.level, query.deadline).await?;
         // A commit is acknowledged before its markers are written, so even a fetch that waits for
         // no records gives them a moment. If they don't come, it ends before the high watermark.
+        // It also waits for an open transaction: clients repeat such a fetch without a pause.
         let mut awaits_markers = query.isolation == Isolation::Native && query.bytes_min == 0;
         let led = self.leads();
         // Stop waiting if this leader is deposed, so that the client can go to another node.
@@ -139,10 +143,11 @@ impl Partition {
         loop {
             let view = changes.borrow_and_update().clone();
             self.check_offset(query.offset, query.level, &view)?;
-            let end = query.isolation.end(view.stable_offset, view.high_watermark);
+            let end = query.isolation.end(&view);
             let bytes_max = query.bytes_max.min(memory.allowance());
             let plan = self.reader.for_load(memory).plan(query.offset..end, bytes_max).await;
-            let plan = plan.map_err(failure)?;
+            let mut plan = plan.map_err(failure)?;
+            plan.finds_atomic = query.isolation != Isolation::Native;
             // A response that is limited by `bytes_max` will not grow by waiting.
             let cut = plan.next_offset < end || plan.is_sealed;
             if !cut && end < view.high_watermark && std::mem::take(&mut awaits_markers) {
@@ -152,28 +157,25 @@ impl Partition {
             }
             let enough = plan.bytes > 0 && (cut || plan.bytes >= query.bytes_min);
             if enough || is_over() {
-                let run = self.reader.load_within(plan, memory).await.map_err(failure)?;
-                let (mut record_set, mut aborted) = (run.bytes, Vec::new());
-                match query.isolation {
-                    _ if view.aborted_end <= query.offset => {}
-                    Isolation::Native => {
-                        record_set = self.hide_aborted(record_set).await.map_err(failure)?
-                    }
-                    Isolation::ReadCommitted => {
-                        aborted = self.aborted_in(&record_set).await.map_err(failure)?
-                    }
-                    Isolation::ReadUncommitted => {}
+                let mut run = self.reader.load_within(plan, memory).await.map_err(failure)?;
+                let (mut aborted, has_aborted) = (Vec::new(), query.offset < view.aborted_end);
+                if query.isolation != Isolation::Native {
+                    let lists = has_aborted && query.isolation == Isolation::ReadCommitted;
+                    aborted = self.resolve_atomic(&mut run, lists).await.map_err(failure)?;
+                } else if has_aborted {
+                    run.bytes = self.hide_aborted(run.bytes).await.map_err(failure)?;
                 }
-                if !record_set.is_empty() {
+                if !run.bytes.is_empty() {
                     self.ensure_open()?;
                 }
                 let sealed_end =
                     if run.next_offset > end.max(query.offset) { run.next_offset } else { 0 };
                 return Ok(Fetched {
-                    record_set,
+                    record_set: run.bytes,
                     aborted,
                     // A block that is newer than the view may end later.
                     stable_offset: view.stable_offset.max(sealed_end),
+                    readable_end: end.max(sealed_end),
                     next_offset: run.next_offset,
                     log_start: view.log_start,
                     high_watermark: view.high_watermark.max(sealed_end),
@@ -285,16 +287,19 @@ impl Partition {
         memory: &mut Reservation,
     ) -> Result<OffsetsFound, ReadError> {
         self.barrier(query.level, query.deadline).await?;
-        // A native reader gets the high watermark, up to which it must read to miss no commit.
-        let ends_at_stable = query.isolation == Isolation::ReadCommitted;
-        if ends_at_stable && query.position == OffsetPosition::Latest {
-            let until = Instant::now() + limits::MARKER_WAIT;
-            drop(self.wait_until_stable(self.view().high_watermark, until).await);
+        let is_by_time =
+            matches!(query.position, OffsetPosition::EventTime(_) | OffsetPosition::GreatestTime);
+        // Other readers get the high watermark, up to which they must read to miss no commit.
+        let ends_early = query.isolation == Isolation::ReadCommitted
+            || (query.isolation == Isolation::ReadUncommitted && is_by_time);
+        if ends_early && is_by_time {
+            // A consumer that is told of no record goes to the end, past those that were held back.
+            self.wait_for_atomic_appends(query.deadline.min(query.search_until)).await?;
         }
         loop {
             let mut view = self.view();
-            if ends_at_stable {
-                view.high_watermark = view.stable_offset;
+            if ends_early {
+                view.high_watermark = query.isolation.end(&view);
             }
             let found = self.find_offset_in(&view, query, memory).await;
             self.ensure_open()?;
@@ -318,8 +323,7 @@ impl Partition {
         let (log_start, high_watermark) = (view.log_start, view.high_watermark);
         let at = |offset| OffsetsFound { offset, log_start, high_watermark, record: None };
         let mut search = TimeSearch {
-            reader: &self.reader,
-            known: &self.known_times,
+            partition: self,
             offsets: log_start..high_watermark,
             until: query.search_until,
             memory,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use node_core::blocks::{RemoteSegment, Stamp};
 use node_core::cause::Cause;
-use node_core::partition::{ErasedKeys, IndexRecord};
+use node_core::partition::{ErasedKeys, IndexRecord, LogCommand};
 use node_core::zoo::{self, Bug};
 use node_objects::StoreError;
 
@@ -76,6 +76,9 @@ pub(crate) struct BatchRun {
     pub is_validated: bool,
     /// A batch lost duplicates, whose timestamps its header still includes.
     pub is_deduplicated: bool,
+    /// The base offsets of the batches and markers of atomic appends, ascending, if the plan
+    /// [asked for them](Plan::finds_atomic). Blocks have only committed records, and name none.
+    pub atomic: Vec<u64>,
 }
 
 /// The batches that a read will return, computed from the index before any entry is read.
@@ -91,6 +94,8 @@ pub(super) struct Plan {
     pub(super) next_offset: u64,
     /// The number of batches that must be encoded again without their repeated events.
     deduplicated: usize,
+    /// Whether to tell atomic appends from Kafka's transactions, which decodes their entries.
+    pub(super) finds_atomic: bool,
 }
 
 /// The batches from the one that holds `offset`, below `end`, until they have `bytes_max` bytes.
@@ -133,6 +138,7 @@ impl Plan {
             bytes: 0,
             next_offset: offset,
             deduplicated: 0,
+            finds_atomic: false,
         };
         for record in records {
             let before = plan.bytes;
@@ -244,10 +250,11 @@ impl BatchReader {
                 return Ok(BatchRun { next_offset: offset, ..BatchRun::default() });
             }
             // Free the plan while waiting: the index records of many small entries are large too.
+            let finds_atomic = plan.finds_atomic;
             drop(plan);
             memory.wait_for(needed).await?;
             let again = self.for_load(memory).plan(offset..end, bytes_max).await;
-            plan = again.inspect_err(|_| memory.resize(0))?;
+            plan = Plan { finds_atomic, ..again.inspect_err(|_| memory.resize(0))? };
         }
         let is_light = plan.bytes < limits::BULK_READ_BYTES_MIN || self.tasks.is_urgent();
         let is_bulk = !is_light || plan.next_offset < plan.wanted.end;
@@ -366,13 +373,34 @@ fn first_where(
 fn assemble(plan: &Plan, entries: &[LogCommandBytes]) -> Result<BatchRun, BatchReadError> {
     let wanted = Wanted { end: plan.next_offset, ..plan.wanted };
     let mut out = BytesMut::with_capacity(plan.bytes);
+    let mut atomic = Vec::new();
     for (record, entry) in plan.records.iter().zip(entries) {
         append_record(&mut out, record, entry, wanted)?;
+        if plan.finds_atomic && LogCommand::has_transactions(&entry.bytes) {
+            atomic.extend(atomic_offsets(record, entry)?);
+        }
     }
     let mut next_offset = wanted.offset;
     let bytes = cut(out.freeze(), wanted.bytes_max, &mut next_offset);
     let is_validated = entries.first().is_some_and(|entry| is_validated(&entry.bytes));
-    Ok(BatchRun { bytes, next_offset, is_validated, is_deduplicated: plan.deduplicated > 0 })
+    let is_deduplicated = plan.deduplicated > 0;
+    Ok(BatchRun { bytes, next_offset, is_validated, is_deduplicated, atomic })
+}
+
+/// Only the entry says whether a transactional batch belongs to an atomic append.
+fn atomic_offsets(
+    record: &IndexRecord,
+    entry: &LogCommandBytes,
+) -> Result<Vec<u64>, BatchReadError> {
+    let fault = |error| BatchReadError::Entry { index: entry.index, reason: Cause::new(error) };
+    let LogCommand::Append(append) = LogCommand::decode(entry.bytes.clone()).map_err(fault)? else {
+        return Ok(Vec::new());
+    };
+    let offsets = record.batches_with_offsets().filter_map(|(base_offset, batch)| {
+        let batch = append.batches.get(usize::try_from(batch.position_in_entry).ok()?)?;
+        batch.step.as_ref()?.transaction.id.is_none().then_some(base_offset)
+    });
+    Ok(offsets.collect())
 }
 
 /// Commands of version 2 need a feature level at which every leader validates batches.

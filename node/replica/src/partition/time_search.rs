@@ -7,19 +7,19 @@
 //! skip the range.
 //!
 //! The unreadable records of a malformed batch count as one record with the header's timestamp. A
-//! read that starts there gets the error.
+//! read that starts there gets the error. The records of a refused atomic append don't count.
 
 use std::ops::Range;
 
 use node_core::blocks::Stamp;
 use node_core::time_ranges::{TimeRange, TimeRanges};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::MutexGuard;
 use quipu_batch::{BatchError, BatchHeader, Records};
 use tokio::time::Instant;
 
 use super::Partition;
 use super::memory::Reservation;
-use super::read::{BatchReadError, BatchReader};
+use super::read::BatchReadError;
 use super::scan::{self, Visitor};
 use node_runtime::env::WorkClass;
 use node_runtime::limits;
@@ -50,8 +50,7 @@ pub(super) struct KnownTimes {
 
 /// A search in `offsets`.
 pub(super) struct TimeSearch<'a> {
-    pub(super) reader: &'a BatchReader,
-    pub(super) known: &'a Mutex<KnownTimes>,
+    pub(super) partition: &'a Partition,
     pub(super) offsets: Range<u64>,
     /// The deadline. The search then fails, and a retry resumes where it stopped.
     pub(super) until: Instant,
@@ -108,7 +107,7 @@ impl TimeSearch<'_> {
         if found.is_some() {
             return Ok(found);
         }
-        let last = self.reader.stamp_at(self.offsets.end - 1).await?;
+        let last = self.partition.reader.stamp_at(self.offsets.end - 1).await?;
         let bound_ms = last.map_or(i64::MAX, |last| last.timestamp_max).max(unvalidated_ms);
         if let Some(found) = self.first_at(bound_ms).await? {
             return Ok(Some(found));
@@ -142,7 +141,7 @@ impl TimeSearch<'_> {
                 && self.known().validated_from.is_some_and(|from| from <= offset)
             {
                 let reached = move |stamp: Stamp| stamp.timestamp_max >= target_ms;
-                offset = self.reader.first_entry_where(offset, end, reached).await?;
+                offset = self.partition.reader.first_entry_where(offset, end, reached).await?;
                 index = Index::Ignored;
                 continue;
             }
@@ -174,7 +173,11 @@ impl TimeSearch<'_> {
         target_ms: i64,
         bytes_max: usize,
     ) -> Result<Step, BatchReadError> {
-        let run = self.reader.read_within(start..end, bytes_max, self.memory).await?;
+        let reader = &self.partition.reader;
+        let mut plan = reader.for_load(self.memory).plan(start..end, bytes_max).await?;
+        plan.finds_atomic = true;
+        let mut run = reader.load_within(plan, self.memory).await?;
+        self.partition.resolve_atomic(&mut run, false).await?;
         if run.is_validated {
             let mut known = self.known();
             known.validated_from = Some(known.validated_from.map_or(start, |from| from.min(start)));
@@ -200,7 +203,7 @@ impl TimeSearch<'_> {
         if self.known().is_loaded {
             return;
         }
-        let index = self.reader.index.clone();
+        let index = self.partition.reader.index.clone();
         let stored = WorkClass::Client.read(move || index.read_time_ranges()).await;
         let mut known = self.known();
         if !std::mem::replace(&mut known.is_loaded, true) {
@@ -209,7 +212,7 @@ impl TimeSearch<'_> {
     }
 
     fn known(&self) -> MutexGuard<'_, KnownTimes> {
-        self.known.lock()
+        self.partition.known_times.lock()
     }
 }
 

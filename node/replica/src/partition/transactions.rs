@@ -91,6 +91,18 @@ impl Partition {
         self.wait_for(holder, deadline).await
     }
 
+    /// Waits for the markers of the atomic appends that have records now.
+    pub(super) async fn wait_for_atomic_appends(&self, deadline: Instant) -> Result<(), ReadError> {
+        let atomic = Vec::from_iter(self.open_transactions().iter().filter_map(|open| {
+            let is_awaited = open.transaction.id.is_none() && open.base_offset.is_some();
+            is_awaited.then(|| open.transaction.clone())
+        }));
+        for transaction in atomic {
+            self.wait_for(Some(transaction), deadline).await?;
+        }
+        Ok(())
+    }
+
     async fn wait_for(
         &self,
         holder: Option<Transaction>,
@@ -121,7 +133,7 @@ impl Partition {
         }
     }
 
-    async fn ends_by(&self, transaction: &Transaction, deadline: Instant) -> bool {
+    pub(crate) async fn ends_by(&self, transaction: &Transaction, deadline: Instant) -> bool {
         let mut views = self.shared.view.subscribe();
         let ended = views.wait_for(|_| !self.open_transactions().contains(transaction));
         timeout_at(deadline, ended).await.is_ok()

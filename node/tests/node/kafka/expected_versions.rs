@@ -1,11 +1,13 @@
 //! Records that expect a version in a header, and `keys=indexed` by Kafka's admin API.
 
+use bytes::Bytes;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::IncrementalAlterConfigsRequest;
 use kafka_protocol::messages::incremental_alter_configs_request::{
     AlterConfigsResource, AlterableConfig,
 };
 use node::version::Release;
+use quipu_batch::conditions::{EXPECTED_VERSION, PREVIOUS_VERSION};
 use quipu_batch::{Compression, Header, ProducerIdentity, Record};
 
 use super::validation::{build, plain, start};
@@ -20,8 +22,11 @@ pub(super) fn expecting(key: &'static str, versions: &[&'static str]) -> Record 
 }
 
 pub(super) async fn index_keys(client: &mut Client) -> i16 {
-    let config =
-        AlterableConfig::default().with_name("keys".into()).with_value(Some("indexed".into()));
+    set(client, "keys", "indexed").await
+}
+
+async fn set(client: &mut Client, name: &'static str, value: &'static str) -> i16 {
+    let config = AlterableConfig::default().with_name(name.into()).with_value(Some(value.into()));
     let topic =
         AlterConfigsResource::default().with_resource_type(2).with_resource_name(TOPIC.into());
     let request = IncrementalAlterConfigsRequest::default()
@@ -52,6 +57,28 @@ async fn a_conflict_rejects_its_batch_and_names_record_key_and_version() {
     assert!(message.ends_with("the actual version is 2 for key \"a\""), "{message}");
     let next = batch(2, &[expecting("b", &["0"]), expecting("a", &["2"])]);
     assert_eq!(client.produce(next).await.base_offset, 2);
+    node.stop_and_close().await;
+}
+
+/// The name of each record's first header, as a consumer gets it.
+async fn header_names(client: &mut Client) -> Vec<Bytes> {
+    let batches = quipu_batch::split(client.fetch(0).await.records.unwrap());
+    let records = batches.flat_map(|batch| quipu_batch::decode(batch.unwrap()).unwrap());
+    records.map(|mut found| found.record.headers.remove(0).name).collect()
+}
+
+#[tokio::test]
+async fn consumers_get_a_condition_renamed_unless_its_topic_keeps_it() {
+    let (node, mut client) = start(Release::default(), 1, INDEXED).await;
+    let (client, setting) = (&mut client, "expected.version.header");
+    let batch = |version| build(Compression::Gzip, &[expecting("a", &[version])], None);
+    assert_eq!(client.produce(batch("0")).await.error_code, 0);
+    assert_eq!(set(client, setting, "kept").await, 0);
+    assert_eq!(client.produce(batch("1")).await.error_code, 0);
+    assert_eq!(header_names(client).await, [PREVIOUS_VERSION, EXPECTED_VERSION]);
+    assert_eq!(set(client, setting, "renamed").await, 0);
+    assert_eq!(header_names(client).await, [PREVIOUS_VERSION; 2]);
+    assert_eq!(client.produce(batch("1")).await.error_code, ResponseError::InvalidRecord.code());
     node.stop_and_close().await;
 }
 
@@ -98,6 +125,7 @@ async fn conditions_and_a_later_index_are_refused_below_their_level() {
     let (node, mut client) = start(older(), 1, INDEXED).await;
     let refused = client.produce(plain(&[expecting("a", &["0"])])).await;
     assert!(refused.error_message.unwrap().contains("level 6"));
+    assert_ne!(set(&mut client, "expected.version.header", "renamed").await, 0);
     node.stop_and_close().await;
     let (node, mut client) = start(older(), 1, &[]).await;
     assert_ne!(index_keys(&mut client).await, 0);

@@ -17,6 +17,8 @@ pub struct PartitionView {
     pub high_watermark: u64,
     /// No record below this offset is in an open transaction.
     pub stable_offset: u64,
+    /// No record below this offset is in an atomic append that has no marker yet.
+    pub(crate) decided_offset: u64,
     pub(crate) aborted_end: u64,
     pub chain_hash: ChainHash,
     pub bytes_kept: u64,
@@ -86,11 +88,13 @@ impl PartitionView {
 }
 
 pub(super) fn view_of(state: &PartitionState) -> PartitionView {
+    let undecided = state.open_transactions().atomic_offset_first();
     PartitionView {
         log_start: state.log_start(),
         stored_from: state.retained().stored_from,
         high_watermark: state.next_offset(),
         stable_offset: state.stable_offset().max(state.log_start()),
+        decided_offset: undecided.unwrap_or(state.next_offset()).max(state.log_start()),
         aborted_end: state.aborted_end(),
         chain_hash: state.chain_hash(),
         bytes_kept: state.bytes_kept(),

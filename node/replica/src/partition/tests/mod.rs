@@ -4,6 +4,7 @@
 //! `fixture` runs the replica, and `model` is the naive log that its answers are compared with.
 
 mod appends;
+mod atomic;
 mod checkpoints;
 mod cleaning;
 mod events;
