@@ -104,7 +104,18 @@ pub async fn find_offset(
         let query = OffsetQuery { position, isolation, level, deadline, search_until, may_store };
         let wait_max = search_until.saturating_duration_since(Instant::now());
         let mut memory = ctx.read_memory.reservation(wait_max);
-        let found = source.partition.find_offset(query, &mut memory).boxed().await;
+        let partition = &source.partition;
+        let mut found = partition.find_offset(query, &mut memory).boxed().await;
+        if let (Ok(stable), Isolation::ReadCommitted, OffsetPosition::Latest) =
+            (&found, isolation, position)
+        {
+            // AFTER the read barrier, so that the replica knows each transaction that has begun.
+            source.cluster_node.wait_for_markers(partition).boxed().await;
+            if stable.offset < partition.view().stable_offset {
+                let query = OffsetQuery { level: Level::Committed, ..query };
+                found = partition.find_offset(query, &mut memory).boxed().await;
+            }
+        }
         found.map_err(|failure| source.map_error(&failure))
     };
     counted(ctx, ctx.unless_stopped(found).await)

@@ -9,7 +9,6 @@ use kafka_protocol::messages::offset_fetch_response::{
 };
 use kafka_protocol::messages::{GroupId, OffsetFetchRequest, OffsetFetchResponse, TopicName};
 use node_core::groups::GroupOffset;
-use node_runtime::limits;
 
 use crate::classic_protocol::text;
 use crate::consumer_protocol;
@@ -143,7 +142,7 @@ async fn offsets(
     let request = names::group(group).map(|group| FetchOffsets { group, partitions });
     let mut found: BTreeMap<TopicName, BTreeMap<i32, OffsetFetchResponsePartitions>> =
         BTreeMap::new();
-    let fetched = groups::fetch_stable_offsets(ctx, request, limits::MARKER_WAIT);
+    let fetched = groups::fetch_stable_offsets(ctx, request, false);
     let (offsets, unstable) = fetched.await?;
     for Committed { topic, partition, at } in offsets {
         let number = i32::try_from(partition).unwrap_or(i32::MAX);

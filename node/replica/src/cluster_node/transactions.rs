@@ -11,13 +11,14 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use node_core::groups::GroupTable;
 use node_core::ids::{GroupId, ProducerId};
-use node_core::transactions::{Action, Command, KafkaAction, Outcome, Owner, Refusal};
+use node_core::transactions::{Action, Command, KafkaAction, Outcome, Owner, Refusal, Transaction};
 use parking_lot::Mutex;
 use quipu_proto::peer::v1 as pb;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{ClusterNode, CoordinatorError};
+use crate::partition::Partition;
 use node_raft::{RaftGroupError, Role};
 use node_runtime::limits;
 
@@ -53,6 +54,39 @@ impl ClusterNode {
             };
             timeout_at(deadline, attempts).await.map_err(|_| RaftGroupError::OutcomeUnknown)
         })
+    }
+
+    /// Gives the markers that hold a partition's stable offset back a moment to arrive, since a
+    /// commit is acknowledged before they do. Does not wait for a transaction that is undecided.
+    pub async fn wait_for_markers(self: &Arc<Self>, partition: &Partition) {
+        let (end, until) = (partition.view().high_watermark, Instant::now() + limits::MARKER_WAIT);
+        let oldest = || {
+            let all = partition.open_transactions();
+            all.oldest().filter(|it| it.base_offset < Some(end)).map(|it| it.transaction.clone())
+        };
+        while let Some(transaction) = oldest() {
+            tokio::select! {
+                biased;
+                has_ended = partition.ends_by(&transaction, until) => if !has_ended {
+                    return;
+                },
+                true = self.is_undecided(&transaction, partition.group(), until) => return,
+            }
+        }
+    }
+
+    /// Whether its coordinator confirms that a Kafka transaction is open, by a linearizable read.
+    /// It can't for an atomic append, of which it first hears with the decision.
+    pub(super) async fn is_undecided(
+        self: &Arc<Self>,
+        transaction: &Transaction,
+        participant: GroupId,
+        deadline: Instant,
+    ) -> bool {
+        let Some(id) = transaction.id.clone() else { return false };
+        let action = KafkaAction::Verify { session: transaction.session, participant };
+        let outcome = self.coordinate(Command::Kafka { id, action, spare: None }, deadline).await;
+        matches!(outcome, Ok(Ok(Outcome::Open { number })) if number == transaction.number)
     }
 
     /// Executes a command in a group that this node leads. The cluster must have the feature level.

@@ -194,7 +194,7 @@ pub async fn fetch_offsets(
     ctx: &RequestContext,
     request: ApiResult<FetchOffsets>,
 ) -> Result<Vec<Committed>, ApiError> {
-    let (offsets, unstable) = fetch_stable_offsets(ctx, request, limits::CALL_WITHIN).await?;
+    let (offsets, unstable) = fetch_stable_offsets(ctx, request, true).await?;
     if unstable.is_empty() {
         return Ok(offsets);
     }
@@ -202,11 +202,12 @@ pub async fn fetch_offsets(
     Err(ApiError::new(ErrorCode::TimedOut, message))
 }
 
-/// Waits up to `wait` for offsets in transactions. Also returns the partitions still pending.
+/// Waits for offsets in transactions that are decided, and in others if it `awaits_undecided`. Also
+/// returns the partitions still pending.
 pub async fn fetch_stable_offsets(
     ctx: &RequestContext,
     request: ApiResult<FetchOffsets>,
-    wait: Duration,
+    awaits_undecided: bool,
 ) -> ApiResult<(Vec<Committed>, BTreeSet<(TopicName, u32)>)> {
     let fetched = async {
         let cluster_node = ctx.cluster_node()?;
@@ -227,7 +228,7 @@ pub async fn fetch_stable_offsets(
         let read = cluster_node.read_stable_offsets(
             (coordinator, &group),
             is_wanted,
-            (wait, deadline),
+            (awaits_undecided, deadline),
             read,
         );
         let (offsets, mut unstable) = read

@@ -3,15 +3,18 @@
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::*;
 use node::version::Release;
+use node_runtime::limits::MARKER_WAIT;
 use quipu_batch::transactional::first_batch;
-use quipu_batch::{Header, Record};
-use quipu_proto::v1::SearchRequest;
+use quipu_batch::{Header, Record, partition_of_key};
 use quipu_proto::v1::queries_client::QueriesClient;
+use quipu_proto::v1::transactions_client::TransactionsClient;
+use quipu_proto::v1::{self, SearchRequest};
+use tokio::time::Instant;
 
 use super::expected_versions::{expecting, index_keys};
 use super::validation::{plain, start};
 use crate::kit::kafka::{Client, fetch, node_with_topic, produce, topic_name};
-use crate::kit::{TestNode, until};
+use crate::kit::{TOPIC, TestNode, until};
 
 pub(super) const CHECKED_APIS: [ApiKey; 6] = [
     ApiKey::AddPartitionsToTxn,
@@ -215,8 +218,7 @@ async fn health_names_a_long_transaction_and_an_operator_ends_it() {
     let (node, mut client, producer) = with_open_transaction().await;
     assert_eq!(producer.describe(&mut client).await.topics[0].partitions, [0]);
     until("the finding", async || {
-        let health =
-            node.admin().health(quipu_proto::v1::HealthRequest { all_nodes: true }).await.ok()?;
+        let health = node.admin().health(v1::HealthRequest { all_nodes: true }).await.ok()?;
         health.into_inner().findings.into_iter().find(|it| it.what.contains("transaction \"p\""))
     })
     .await;
@@ -247,6 +249,79 @@ async fn pending_offsets_are_unstable_and_the_later_commit_wins() {
         // This waits for the markers.
         Producer::init(client, producer.name, 1).await;
         assert_eq!(fetch(client).await.committed_offset, 9);
+    }
+    node.stop_and_close().await;
+}
+
+async fn committed_end(client: &mut Client) -> i64 {
+    let mut request = ListOffsetsRequest::default().with_isolation_level(1);
+    let topic = request.topics.push_mut(Default::default());
+    topic.name = topic_name();
+    topic.partitions.push_mut(Default::default()).timestamp = -1;
+    client.call(5, &request).await.topics[0].partitions[0].offset
+}
+
+#[tokio::test]
+async fn offsets_wait_for_a_commit_and_not_for_an_open_transaction() {
+    let (node, mut client, producer) = with_open_transaction().await;
+    let client = &mut client;
+    assert_eq!(producer.send_offset(client, 5, 7).await, 0);
+    let request = OffsetFetchRequest::default().with_group_id(group()).with_topics(None);
+    // One quick round proves that there is no fixed wait, however busy the machine is.
+    until("answers without a wait", async || {
+        let began = Instant::now();
+        assert_eq!(committed_end(client).await, 0);
+        assert!(client.call(7, &request).await.topics.is_empty());
+        (began.elapsed() < MARKER_WAIT).then_some(())
+    })
+    .await;
+    assert_eq!(producer.end(client, 5, true).await, 0);
+    let began = Instant::now();
+    assert!(committed_end(client).await == 2 || began.elapsed() >= MARKER_WAIT);
+    node.stop_and_close().await;
+}
+
+#[tokio::test]
+async fn a_consumer_gets_no_marker_of_an_atomic_append_and_nothing_of_a_refused_one() {
+    let (node, mut client) = start(Release::default(), 4, &[("keys", "indexed")]).await;
+    let producer = node.log().new_producer(v1::NewProducerRequest {}).await.unwrap().into_inner();
+    // The first key belongs to partition 0, which prepares its part whatever the other one says.
+    let other = ["a", "b", "c"].into_iter().find(|it| partition_of_key(it.as_bytes(), 4) != 0);
+    let append = async |sequence, version| {
+        let parts = [("acct-23", sequence), (other.unwrap(), version)].map(|(key, version)| {
+            let expected = v1::KeyVersion { key: key.into(), version: u64::from(version) };
+            v1::AtomicPart {
+                topic: TOPIC.to_owned(),
+                partition: partition_of_key(key.as_bytes(), 4),
+                batch: plain(&[expecting(key, &[])]),
+                expect_versions: vec![expected],
+            }
+        });
+        let (producer_id, parts) = (producer.producer_id, parts.into());
+        let request = v1::AppendAtomicRequest { producer_id, sequence, parts, ..<_>::default() };
+        TransactionsClient::new(node.channel.clone()).append_atomic(request).await.is_ok()
+    };
+    assert_eq!([append(0, 0).await, append(1, 9).await], [true, false]);
+    let end = client.fetch(0).await.high_watermark;
+    let end = until("the markers", async || {
+        let data = client.fetch(0).await;
+        (data.last_stable_offset >= end).then_some(data.high_watermark.cast_unsigned())
+    })
+    .await;
+    assert!(end >= 4, "the refused append has left nothing");
+    for level in [0, 1] {
+        // The last offset and record count of each batch.
+        let mut batches = async |version, offset| {
+            let request = fetch(offset).with_isolation_level(level);
+            let data = client.call(version, &request).await.responses[0].partitions.remove(0);
+            assert_eq!(data.aborted_transactions.unwrap_or_default(), []);
+            let batches = quipu_batch::split(data.records.unwrap());
+            let headers = batches.map(|batch| quipu_batch::verify(&batch.unwrap()).unwrap());
+            Vec::from_iter(headers.map(|it| (it.last_offset(), it.record_count)))
+        };
+        assert_eq!(batches(10, 0).await, [(end - 1, 1)]);
+        assert_eq!(batches(10, 1).await, []);
+        assert_eq!(batches(12, 0).await, [(0, 1), (end - 1, 0)]);
     }
     node.stop_and_close().await;
 }

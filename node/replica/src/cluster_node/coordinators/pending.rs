@@ -1,7 +1,7 @@
 //! Stages group offsets in a transaction, and lets reads wait until such offsets are settled.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
+use std::sync::Arc;
 
 use node_core::groups::{GroupCommand, GroupOutcome, GroupTable, PendingCommit, StageOffsets};
 use node_core::ids::{GroupId, GroupName, TopicName};
@@ -12,6 +12,7 @@ use super::CoordinatorError;
 use super::kafka::committer;
 use super::sessions::read;
 use crate::cluster_node::ClusterNode;
+use node_runtime::limits;
 
 impl ClusterNode {
     /// A Kafka request names its member as a classic one, whatever the group's protocol is.
@@ -31,13 +32,14 @@ impl ClusterNode {
         self.execute_on(&group, GroupCommand::Stage(stage), deadline).await
     }
 
-    /// Reads linearizably, after waiting up to `wait` for the transactions that have wanted offsets
-    /// pending. Also returns the partitions for which those are still open.
+    /// Reads linearizably, after waiting for the transactions that have wanted offsets pending:
+    /// briefly and only for decided ones, unless it `awaits_undecided`. Also returns the partitions
+    /// that are still pending.
     pub async fn read_stable_offsets<R>(
-        &self,
+        self: &Arc<Self>,
         (coordinator, group): (GroupId, &GroupName),
         is_wanted: impl Fn(&(TopicName, u32)) -> bool,
-        (wait, deadline): (Duration, Instant),
+        (awaits_undecided, deadline): (bool, Instant),
         inspect: impl FnOnce(&GroupTable) -> R,
     ) -> Result<(R, BTreeSet<(TopicName, u32)>), CoordinatorError> {
         let not_here = || CoordinatorError::NotHere { coordinator };
@@ -59,8 +61,23 @@ impl ClusterNode {
         };
         let mut applied = replica.raft().applied_end().clone();
         let settled = async {
-            while !unstable(&table.read()).is_empty() && applied.changed().await.is_ok() {}
+            for transaction in &awaited {
+                let is_pending = || {
+                    let table = table.read();
+                    let all = table.pending_commits().iter().filter(of_group);
+                    let own = all.filter(|pending| pending.transaction == *transaction);
+                    own.flat_map(|pending| pending.offsets.keys()).any(&is_wanted)
+                };
+                let ended = async { while is_pending() && applied.changed().await.is_ok() {} };
+                let is_undecided = self.is_undecided(transaction, coordinator, deadline);
+                tokio::select! {
+                    biased;
+                    () = ended => {}
+                    true = is_undecided, if !awaits_undecided => {}
+                }
+            }
         };
+        let wait = if awaits_undecided { limits::CALL_WITHIN } else { limits::MARKER_WAIT };
         let _may_be_unstable = timeout(wait, settled).await;
         let table = table.read();
         Ok((inspect(&table), unstable(&table)))
