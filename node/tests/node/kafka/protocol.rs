@@ -116,7 +116,7 @@ async fn check_api(client: &mut Client, api: i16, version: i16) {
             assert_eq!(response.responses[0].error_code, unknown);
         }
         ApiKey::ShareGroupHeartbeat => {
-            let request = kafka_protocol::messages::ShareGroupHeartbeatRequest::default();
+            let request = ShareGroupHeartbeatRequest::default();
             let response = client.call(version, &request).await;
             assert_eq!(response.error_code, ResponseError::UnsupportedVersion.code());
         }
