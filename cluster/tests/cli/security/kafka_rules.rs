@@ -11,6 +11,8 @@ use super::wire::check_needs;
 
 const BEFORE_LOGIN: [ApiKey; 3] =
     [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
+/// Everybody gets the same refusal of this request.
+const NOT_SERVED: ApiKey = ApiKey::ShareGroupHeartbeat;
 const MEMBER: &str = "read group:g, read topic:orders";
 
 struct Table {
@@ -270,6 +272,7 @@ async fn every_request_needs_what_was_decided_for_it() {
     let (cluster, owner) = Cluster::start(1, "closed", &[]).await;
     let all = cluster.kafka(None).await.call(0, &ApiVersionsRequest::default()).await.unwrap();
     let mut table = Table { cluster, owner, decided: BEFORE_LOGIN.map(|key| key as i16).into() };
+    table.decided.insert(NOT_SERVED as i16);
     table.records().await;
     table.transactions().await;
     table.groups().await;
