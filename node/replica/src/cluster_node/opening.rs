@@ -40,6 +40,14 @@ struct FailedAttempts {
     failure: OpenError,
     /// When the replica was first found closed.
     since: Instant,
+    /// A failed proof of a majority is repeated until then, before the next attempt.
+    prove_until: Instant,
+}
+
+impl FailedAttempts {
+    fn new(attempts: u32, failure: OpenError) -> Self {
+        Self { attempts, failure, since: Instant::now(), prove_until: Instant::now() }
+    }
 }
 
 /// The outcome of trying to replace a damaged replica.
@@ -116,8 +124,12 @@ impl ClusterNode {
         // This fails at once unless the replica leads.
         let deadline = Instant::now() + limits::CALL_WITHIN;
         drop(self.move_leader(replica.raft().group(), other, deadline).await);
-        let failed =
-            FailedAttempts { attempts: limits::OPEN_ATTEMPTS_MIN, failure, since: Instant::now() };
+        // Only node heartbeats name the leader of a closed replica, and they lag behind a transfer.
+        // The next attempt would open the damaged replica, and keep it until the next scrub.
+        let failed = FailedAttempts {
+            prove_until: Instant::now() + limits::CALL_WITHIN,
+            ..FailedAttempts::new(limits::OPEN_ATTEMPTS_MIN, failure)
+        };
         if !replica.raft().log().is_closed() {
             drop(self.open_later(replica.local_replica().clone(), Some(failed)).await);
         }
@@ -164,7 +176,7 @@ impl ClusterNode {
             }
             self.note_failure(&local_replica, attempts, &failure);
             let since = failed.map_or_else(Instant::now, |failed| failed.since);
-            failed = Some(FailedAttempts { attempts, failure, since });
+            failed = Some(FailedAttempts { since, ..FailedAttempts::new(attempts, failure) });
         }
         drop(opened);
         // Reconcile now, so that founders elect their first leader without delay.
@@ -217,7 +229,11 @@ impl ClusterNode {
         let lost = local_replica.replica;
         let node = self.node_ctx.me;
         let failure = &failed.failure;
-        if !self.majority_is_proven(group).await {
+        while !self.majority_is_proven(group).await {
+            if Instant::now() < failed.prove_until {
+                tokio::time::sleep(limits::NODE_HEARTBEAT_INTERVAL).await;
+                continue;
+            }
             log_still_closed(
                 local_replica,
                 failed,
@@ -308,7 +324,7 @@ fn attempts_after_stop(replica: &Replica) -> FailedAttempts {
     let lasted = replica.activity().age() >= limits::OPEN_STABLE_AFTER;
     // At least 1, so that the next attempt repairs: without repair it would stop again.
     let attempts = if lasted { 1 } else { replica.attempts().max(1) };
-    FailedAttempts { attempts, failure, since: Instant::now() }
+    FailedAttempts::new(attempts, failure)
 }
 
 /// Logs a warning at first, because a leader may be missing only briefly, and later an error.

@@ -145,6 +145,12 @@ async fn a_scrub_repairs_a_block_and_an_altered_entry_and_replaces_a_replica_wit
     })
     .await;
 
+    // A leader hands over first, and learns of its successor only after it is closed.
+    until("the node to lead", async || {
+        let leading = leader(&cluster.nodes, "t", 0).await.cluster_node();
+        leading.move_leader(GROUP, node.cluster_node().me(), deadline_in(5)).await.ok()
+    })
+    .await;
     assert!(disk.damage(Space::State, &keys::index(GROUP, offset), Damage::Unreadable));
     assert_eq!(cluster.verify(0).await.failures.len(), 1);
     let is_new = |new: &Arc<Partition>| {
