@@ -128,6 +128,9 @@ pub use client::Client;
 pub use compression::Compression;
 pub use config::{Backoff, ClientConfig, Clock, Connector, Socket};
 pub use consumer::{Consumer, ConsumerConfig, Missed, OutOfRange, StartAt};
+/// For the nodes, which keep an index for the members that call their HTTP API. No stable API.
+#[doc(hidden)]
+pub use dead_letters::index as letter_index;
 pub use dead_letters::{
     DeadLetter, DeadLetterError, DeadLetterList, DeadLetterStatus, DeadLetters,
 };

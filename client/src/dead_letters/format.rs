@@ -1,8 +1,8 @@
 //! Converts between dead letters and their records (docs/formats/dead-letters.md).
 //!
-//! A letter is a CloudEvent whose data has the original as the HTTP API shows events, so that the
-//! Python and TypeScript clients and the console read and write the same letters. That form loses
-//! details of a record, so this client adds what it needs to restore the record exactly.
+//! A letter is a CloudEvent whose data has the original as the HTTP API shows events, which is what
+//! earlier releases for Python and TypeScript read and write. That form loses details of a record,
+//! so a letter also has what is needed to restore the record exactly.
 
 use std::collections::BTreeMap;
 
@@ -67,14 +67,21 @@ struct Event {
 struct Original {
     timestamp_ms: i64,
     headers: Vec<(String, Option<String>)>,
-    /// Left out if the event's data is exactly this, and is either no JSON or large. The console
-    /// and other clients may change the text of JSON when they rewrite the letter.
+    /// Left out if the event's data is exactly this, and is either no JSON or large. Earlier
+    /// releases may change the text of JSON when they rewrite the letter.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
 }
 
 pub(super) fn origin(record: &ConsumedRecord) -> String {
     format!("{}/{}:{}", record.topic, record.partition, record.offset)
+}
+
+/// The topic, partition and offset that an origin names.
+pub(super) fn position_of(origin: &str) -> Option<(&str, u32, u64)> {
+    let (topic, numbers) = origin.split('@').next()?.split_once('/')?;
+    let (partition, offset) = numbers.split_once(':')?;
+    Some((topic, partition.parse().ok()?, offset.parse().ok()?))
 }
 
 /// The key of a letter whose plain origin was taken by a letter of another record.

@@ -1,117 +1,124 @@
-//! What a member remembers of its group's dead letters: their status and where they are stored.
+//! Keeps up with a group's dead letters, and writes what its members have done. A member in Rust
+//! has its own index; the nodes keep one for the members that call their HTTP API.
 //!
-//! Invariant: the index learns only by reading the topic. A member reads its own writes back, so
-//! it sees them in one order with those of operators and of earlier owners.
-//!
-//! A letter is *lost* if its topic no longer has its record, because it was restored or created
-//! again. Such a letter stands for no record that is read now, and holds none up.
+//! Invariant: the index learns only by reading the topic. It reads its own writes back, so it sees
+//! them in one order with those of operators and of other members.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
+use super::known::Known;
+use super::marks::MarkKey;
 use super::{DeadLetter, DeadLetterError, DeadLetterStatus, DeadLetters, format};
-use crate::{CallError, ConsumedRecord, ErrorCode, Lineage, ReadError, TopicPartition};
+use crate::{
+    AppendRecord, CallError, Client, ConsumedRecord, ErrorCode, FetchOptions, Lineage, ReadError,
+    TopicPartition,
+};
 
-/// Records that are handled in order: those of one key in one partition, or one without a key.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Sequence {
-    pub(crate) topic_partition: TopicPartition,
-    key: Option<Bytes>,
-    /// The offset of a record without a key; otherwise 0.
-    offset: u64,
+pub use super::known::{Backlog, Next, Sequence};
+
+/// A member goes on without a mark that takes longer, so that a full disk stops no handler.
+const MARK_WITHIN: Duration = Duration::from_secs(2);
+/// An index that has read nothing for so long reads the topic anew, because compaction may have
+/// removed tombstones that it has not seen.
+pub const STALE_AFTER: Duration = Duration::from_secs(300);
+/// A call that reads records or letters ends with the one that reaches this size.
+const READ_BYTES: usize = 4 << 20;
+/// Limits the fetches of one call that reads records, and the size of each.
+const FETCHES_MAX: usize = 100;
+const FETCH_BYTES: u32 = 64 << 10;
+
+/// A group's dead letters, without their contents.
+#[derive(Debug, Clone)]
+pub struct Index {
+    /// Reads and writes the letters.
+    pub topic: DeadLetters,
+    state: Arc<State>,
 }
 
-pub(crate) struct Index {
-    pub(crate) topic: DeadLetters,
+#[derive(Debug, Default)]
+struct State {
     known: Mutex<Known>,
-    /// The next offset to read. Its lock admits one reader at a time.
-    next_offset: tokio::sync::Mutex<u64>,
+    /// Its lock admits one reader at a time.
+    reading: tokio::sync::Mutex<Reading>,
+    memory_bytes_max: usize,
 }
 
-#[derive(Default)]
-struct Known {
-    /// Of the topics whose records the member reads, by name.
-    lineages: BTreeMap<String, Lineage>,
-    by_origin: BTreeMap<Bytes, Entry>,
-    by_sequence: BTreeMap<Sequence, Letters>,
+#[derive(Debug, Default)]
+struct Reading {
+    next_offset: u64,
+    last_at: Option<Instant>,
+    /// Gets the records while the topic is read anew, and then replaces what is known.
+    anew: Option<Known>,
 }
 
-struct Entry {
-    sequence: Sequence,
-    place: Place,
-    status: DeadLetterStatus,
-    identity: Identity,
-}
-
-/// Orders the letters of a sequence.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Place {
-    /// Of its original.
-    offset: u64,
-    /// Its offset in the dead letters' topic.
-    stored_at: u64,
-}
-
-/// What tells a letter's record from others that had its offset.
-enum Identity {
-    TopicId(Box<str>),
-    /// A letter of an earlier release has no id. This is the [`content_hash`] of its record.
-    Content(u64),
-}
-
-/// The letters of one sequence.
-#[derive(Default)]
-struct Letters {
-    current: Queue,
-    lost: Queue,
-}
-
-#[derive(Default)]
-struct Queue {
-    /// Each letter's status and origin.
-    all: BTreeMap<Place, (DeadLetterStatus, Bytes)>,
-    retries: BTreeSet<Place>,
-}
-
-impl Sequence {
-    pub(crate) fn of(record: &ConsumedRecord) -> Sequence {
-        Sequence {
-            topic_partition: TopicPartition::new(&record.topic, record.partition),
-            // A copy, so that the key does not keep its whole batch in memory.
-            key: record.key.as_deref().map(Bytes::copy_from_slice),
-            offset: if record.key.is_some() { 0 } else { record.offset },
-        }
-    }
+/// What earlier owners have left in a partition.
+#[derive(Debug, Clone, Default)]
+pub struct Begun {
+    /// The last one began at the same offset, and did not end. Calls are then marked until the
+    /// committed offset has moved.
+    pub is_stuck: bool,
+    /// For each offset, the count of marked calls that did not return.
+    pub crashes: BTreeMap<u64, u32>,
 }
 
 impl Index {
-    pub(crate) fn new(topic: DeadLetters) -> Index {
-        Index { topic, known: Mutex::default(), next_offset: tokio::sync::Mutex::new(0) }
+    /// [`Index::refresh`] fails once the index takes more than this memory.
+    #[must_use]
+    pub fn new(topic: DeadLetters, memory_bytes_max: usize) -> Index {
+        Index { topic, state: Arc::new(State { memory_bytes_max, ..State::default() }) }
+    }
+
+    /// The same index, which makes its calls with another login.
+    #[must_use]
+    pub fn with_client(&self, client: &Client) -> Index {
+        let topic = DeadLetters { client: client.clone(), topic: self.topic.topic.clone() };
+        Index { topic, state: self.state.clone() }
+    }
+
+    /// An estimate.
+    #[must_use]
+    pub fn memory_bytes(&self) -> usize {
+        self.known().memory_bytes()
     }
 
     /// Reads all that was written before this call.
-    pub(crate) async fn refresh(&self) -> Result<(), DeadLetterError> {
-        let mut next_offset = self.next_offset.lock().await;
+    pub async fn refresh(&self) -> Result<(), DeadLetterError> {
+        let reading = &mut *self.state.reading.lock().await;
+        if reading.last_at.is_some_and(|at| at.elapsed() >= STALE_AFTER) {
+            *reading = Reading { anew: Some(Known::default()), ..Reading::default() };
+        }
         let mut end = u64::MAX;
-        while *next_offset < end {
+        while reading.next_offset < end {
             let records;
-            (records, *next_offset) = self.topic.read(*next_offset, &mut end).await?;
-            let mut known = self.known();
+            (records, reading.next_offset) = self.topic.read(reading.next_offset, &mut end).await?;
+            reading.last_at = Some(Instant::now());
+            let mut current = self.known();
+            let known = reading.anew.as_mut().unwrap_or(&mut current);
             records.iter().for_each(|record| known.apply(record));
+            if known.memory_bytes() > self.state.memory_bytes_max {
+                let message = format!(
+                    "{} has more dead letters than a node keeps in memory; drop some with \
+                     `quipu dead-letters drop`",
+                    self.topic.topic
+                );
+                return Err(refused(ErrorCode::GroupFull, message).into());
+            }
+        }
+        if let Some(anew) = reading.anew.take() {
+            let mut known = self.known();
+            for (topic, lineage) in std::mem::replace(&mut *known, anew).lineages {
+                known.set_lineage(&topic, lineage);
+            }
         }
         Ok(())
     }
 
-    /// Learns the lineage of a topic, whose records the member is about to read under this id.
-    pub(crate) async fn follow(
-        &self,
-        topic: &str,
-        id: Option<&str>,
-    ) -> Result<(), DeadLetterError> {
+    /// Learns the lineage of a topic, whose records a member is about to read under this id.
+    pub async fn follow(&self, topic: &str, id: Option<&str>) -> Result<(), DeadLetterError> {
         let is_it = |lineage: &Lineage| id.is_none_or(|id| id == lineage.topic_id);
         if id.is_some() && self.known().lineages.get(topic).is_some_and(is_it) {
             return Ok(());
@@ -131,228 +138,229 @@ impl Index {
         Ok(())
     }
 
-    /// Makes the letter of a record that has none.
-    pub(crate) fn letter(&self, record: ConsumedRecord, status: DeadLetterStatus) -> DeadLetter {
-        self.known().letter(record, status)
+    /// Decides what a member does next in a sequence.
+    #[must_use]
+    pub fn next(&self, sequence: &Sequence, backlog: Backlog) -> Next {
+        self.known().next(sequence, backlog)
     }
 
-    /// Whether a record of this sequence is a dead letter.
-    pub(crate) fn has(&self, sequence: &Sequence, record: &ConsumedRecord) -> bool {
-        self.known().has(sequence, record)
-    }
-
-    /// Whether an earlier record of its sequence is a dead letter.
-    pub(crate) fn has_before(&self, sequence: &Sequence, offset: u64) -> bool {
-        self.known().by_sequence.get(sequence).is_some_and(|it| it.current.has_before(offset))
-    }
-
-    /// Returns where the sequence's next letter to handle is stored.
-    pub(crate) fn next_due(&self, sequence: &Sequence, in_order: bool) -> Option<u64> {
-        self.known().by_sequence.get(sequence)?.next_due(in_order)
-    }
-
-    /// Returns the sequences that have a letter to handle.
-    pub(crate) fn due(&self, in_order: bool) -> Vec<Sequence> {
+    /// Returns the sequences of a partition that have letters, from `first` on. With a `backlog`
+    /// it returns only those that have a letter to handle.
+    #[must_use]
+    pub fn sequences(&self, first: &Sequence, due: Option<Backlog>, limit: usize) -> Vec<Sequence> {
         let known = self.known();
-        let due = known.by_sequence.iter().filter(|(_, it)| it.next_due(in_order).is_some());
-        due.map(|(sequence, _)| sequence.clone()).collect()
+        let own = known.sequences_from(first);
+        let own = own.take_while(|it| it.topic_partition == first.topic_partition);
+        let is_due = |it: &&Sequence| due.is_none_or(|due| known.next(it, due) != Next::Wait);
+        own.filter(is_due).take(limit).cloned().collect()
     }
 
-    /// Forgets a letter whose record is gone. An erasure removes one without a tombstone.
-    pub(crate) fn forget(&self, sequence: &Sequence, stored_at: u64) {
+    /// Whether a sequence has letters.
+    #[must_use]
+    pub fn holds(&self, sequence: &Sequence) -> bool {
+        self.known().sequences_from(sequence).next() == Some(sequence)
+    }
+
+    /// Whether a record is a dead letter.
+    #[must_use]
+    pub fn has(&self, record: &ConsumedRecord) -> bool {
+        self.known().letter_of(record).is_some()
+    }
+
+    /// Makes a record's letter. If it has one already, that gives the origin and the attempts.
+    #[must_use]
+    pub fn letter(&self, record: ConsumedRecord) -> DeadLetter {
+        self.known().letter(record, DeadLetterStatus::Failed)
+    }
+
+    /// Stores the records that are no letters yet, as waiting.
+    pub async fn store(&self, records: &[ConsumedRecord]) -> Result<(), DeadLetterError> {
+        let new = records.iter().filter(|record| !self.has(record));
+        let waiting = |record: &ConsumedRecord| DeadLetter {
+            status: DeadLetterStatus::Waiting,
+            ..self.letter(record.clone())
+        };
+        self.topic.put(&Vec::from_iter(new.map(waiting))).await
+    }
+
+    /// Stores a letter as failed, with all its attempts so far.
+    pub async fn fail(
+        &self,
+        letter: DeadLetter,
+        attempts: u32,
+        error: String,
+    ) -> Result<(), DeadLetterError> {
+        let status = DeadLetterStatus::Failed;
+        self.topic.put(&[DeadLetter { status, attempts, error, ..letter }]).await
+    }
+
+    /// Reads the letter with this origin; `None` if there is none.
+    pub async fn get(&self, origin: &str) -> Result<Option<DeadLetter>, DeadLetterError> {
+        Ok(self.letters(&[origin.to_owned()]).await?.0.pop())
+    }
+
+    /// Reads the letters of the first origins, as far as they exist. Returns them in this order,
+    /// and how many origins that were: at least one, unless there are none.
+    pub async fn letters(
+        &self,
+        origins: &[String],
+    ) -> Result<(Vec<DeadLetter>, usize), DeadLetterError> {
+        let (mut by_offset, mut bytes, mut count) = (BTreeMap::new(), 0, 0);
+        while count < origins.len() && bytes < READ_BYTES {
+            if let Some(entry) = self.known().by_origin.get(&origins[count]) {
+                by_offset.insert(entry.place.stored_at, count);
+                bytes += entry.value_bytes;
+            }
+            count += 1;
+        }
+        let (offsets, mut letters) = (Vec::from_iter(by_offset.keys().copied()), BTreeMap::new());
+        let (own, mut rest) = (TopicPartition::new(&self.topic.topic, 0), &offsets[..]);
+        while let Some(&first) = rest.first() {
+            let (records, done) = match self.records(&own, rest).await {
+                Err(ReadError::OffsetOutOfRange { log_start_offset: start, .. })
+                    if first < start =>
+                {
+                    (Vec::new(), rest.partition_point(|offset| *offset < start))
+                }
+                read => read?,
+            };
+            let numbered = |stored: &ConsumedRecord| {
+                let letter = format::letter(stored)?;
+                Some((by_offset.remove(&stored.offset)?, letter))
+            };
+            letters.extend(records.iter().filter_map(numbered));
+            rest = &rest[done..];
+        }
+        // An erasure and retention remove a letter without a tombstone.
         let mut known = self.known();
-        let Some(Letters { current, lost }) = known.by_sequence.get(sequence) else { return };
-        let found = current.all.iter().chain(&lost.all).find(|(at, _)| at.stored_at == stored_at);
-        if let Some(origin) = found.map(|(_, (_, origin))| origin.clone()) {
-            known.remove(&origin);
+        for (stored_at, origin) in by_offset.into_iter().map(|(at, it)| (at, &origins[it])) {
+            if known.by_origin.get(origin).is_some_and(|it| it.place.stored_at == stored_at) {
+                known.remove(origin);
+            }
+        }
+        Ok((letters.into_values().collect(), count))
+    }
+
+    /// Reads the records at the first of these ascending offsets, except those that are compacted
+    /// or erased. Returns them, and how many offsets that were: at least one, if there is any.
+    pub async fn records(
+        &self,
+        TopicPartition { topic, partition }: &TopicPartition,
+        offsets: &[u64],
+    ) -> Result<(Vec<ConsumedRecord>, usize), ReadError> {
+        let (mut records, mut bytes, mut count) = (Vec::new(), 0, 0);
+        for _ in 0..FETCHES_MAX {
+            let Some(&first) = offsets.get(count).filter(|_| bytes < READ_BYTES) else { break };
+            let options = FetchOptions { max_bytes: FETCH_BYTES, ..FetchOptions::default() };
+            let fetched = self.topic.client.fetch(topic, *partition, first, options).await?;
+            if fetched.next_offset <= first {
+                let message = format!("{topic}/{partition} has no committed record at {first}");
+                return Err(refused(ErrorCode::OffsetBeyondEnd, message));
+            }
+            let wanted = &offsets[count..];
+            for record in fetched.records {
+                if wanted.binary_search(&record.offset).is_ok() {
+                    bytes += record.view().size_bytes();
+                    records.push(record);
+                }
+            }
+            count += wanted.iter().take_while(|offset| **offset < fetched.next_offset).count();
+        }
+        Ok((records, count))
+    }
+
+    /// Returns the first origins after `after`, by topic, partition and offset; `None` if `after`
+    /// is no origin.
+    #[must_use]
+    pub fn origins(
+        &self,
+        status: Option<DeadLetterStatus>,
+        after: Option<&str>,
+        limit: usize,
+    ) -> Option<Vec<String>> {
+        let after = match after {
+            Some(origin) => Some((format::position_of(origin)?, origin)),
+            None => None,
+        };
+        let known = self.known();
+        let chosen = known.by_origin.iter().filter(|(_, it)| status.is_none_or(|s| s == it.status));
+        let keys = chosen.map(|(origin, entry)| (entry.position(), origin.as_str()));
+        let mut keys = Vec::from_iter(keys.filter(|key| after.is_none_or(|after| *key > after)));
+        if limit < keys.len() {
+            keys.select_nth_unstable(limit);
+            keys.truncate(limit);
+        }
+        keys.sort_unstable();
+        Some(keys.into_iter().map(|(_, origin)| origin.to_owned()).collect())
+    }
+
+    /// Counts the letters with this status.
+    #[must_use]
+    pub fn count(&self, status: DeadLetterStatus) -> usize {
+        self.known().by_origin.values().filter(|entry| entry.status == status).count()
+    }
+
+    /// Marks that a member begins to work on partitions, at these offsets.
+    pub async fn begin(&self, starts: &[(TopicPartition, u64)]) -> Vec<Begun> {
+        let begun = |(partition, offset): &(TopicPartition, u64)| {
+            let offsets = Vec::from_iter(self.known().marks.offsets(partition));
+            let crashes = offsets.into_iter().map(|it| (it, self.crashes(partition, it)));
+            let is_stuck = self.mark(&MarkKey(partition.clone(), None)) == Some(*offset);
+            Begun { is_stuck, crashes: crashes.filter(|(_, count)| *count > 0).collect() }
+        };
+        let begun = starts.iter().map(begun).collect();
+        let marks = starts.iter().map(|(it, offset)| (MarkKey(it.clone(), None), Some(*offset)));
+        self.write_marks(marks.collect()).await;
+        begun
+    }
+
+    /// Removes the marks of partitions in which the member has ended all calls.
+    pub async fn end(&self, partitions: &[TopicPartition]) {
+        let mut marks = Vec::new();
+        for partition in partitions {
+            let offsets = Vec::from_iter(self.known().marks.offsets(partition).map(Some));
+            let keys = offsets.into_iter().chain([None]).map(|it| MarkKey(partition.clone(), it));
+            marks.extend(keys.map(|key| (key, None)));
+        }
+        self.write_marks(marks).await;
+    }
+
+    /// Counts the marked calls for an offset that did not return.
+    #[must_use]
+    pub fn crashes(&self, partition: &TopicPartition, offset: u64) -> u32 {
+        let count = self.mark(&MarkKey(partition.clone(), Some(offset)));
+        count.map_or(0, |count| count.try_into().unwrap_or(u32::MAX))
+    }
+
+    /// Sets that count: one higher before a call, and to 0 when the call has returned.
+    pub async fn set_crashes(&self, partition: &TopicPartition, offset: u64, count: u32) {
+        let count = (count > 0).then_some(count.into());
+        self.write_marks(vec![(MarkKey(partition.clone(), Some(offset)), count)]).await;
+    }
+
+    fn mark(&self, key: &MarkKey) -> Option<u64> {
+        let known = self.known();
+        known.marks.get(key, &known.lineages.get(&key.0.topic)?.topic_id)
+    }
+
+    /// Sets marks to their values, or removes them.
+    async fn write_marks(&self, marks: Vec<(MarkKey, Option<u64>)>) {
+        let record = |(key, value): (MarkKey, Option<u64>)| -> Option<AppendRecord> {
+            let Some(value) = value else { return Some(key.tombstone()) };
+            Some(key.record(&self.known().lineages.get(&key.0.topic)?.topic_id, value))
+        };
+        let write = Box::pin(self.topic.write(marks.into_iter().filter_map(record).collect()));
+        let written = timeout(MARK_WITHIN, write).await;
+        if !matches!(written, Ok(Ok(()))) {
+            tracing::warn!(topic = self.topic.topic, ?written, "a crash may not be counted");
         }
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Known {
-    fn apply(&mut self, stored: &ConsumedRecord) {
-        let Some(origin) = &stored.key else { return };
-        self.remove(origin);
-        let Some(DeadLetter { record, status, topic_id, .. }) = format::letter(stored) else {
-            return;
-        };
-        let identity = match topic_id {
-            Some(id) => Identity::TopicId(id.into()),
-            None => Identity::Content(content_hash(&record)),
-        };
-        let place = Place { offset: record.offset, stored_at: stored.offset };
-        let entry = Entry { sequence: Sequence::of(&record), place, status, identity };
-        self.insert(Bytes::copy_from_slice(origin), entry);
-    }
-
-    fn insert(&mut self, origin: Bytes, entry: Entry) {
-        let is_lost = self.is_lost(&entry);
-        let letters = self.by_sequence.entry(entry.sequence.clone()).or_default();
-        let queue = if is_lost { &mut letters.lost } else { &mut letters.current };
-        queue.all.insert(entry.place, (entry.status, origin.clone()));
-        if entry.status == DeadLetterStatus::Retry {
-            queue.retries.insert(entry.place);
-        }
-        self.by_origin.insert(origin, entry);
-    }
-
-    fn remove(&mut self, origin: &[u8]) {
-        let Some(Entry { sequence, place, .. }) = self.by_origin.remove(origin) else { return };
-        let Some(Letters { current, lost }) = self.by_sequence.get_mut(&sequence) else { return };
-        for queue in [&mut *current, &mut *lost] {
-            queue.all.remove(&place);
-            queue.retries.remove(&place);
-        }
-        if current.all.is_empty() && lost.all.is_empty() {
-            self.by_sequence.remove(&sequence);
-        }
-    }
-
-    fn set_lineage(&mut self, topic: &str, lineage: Lineage) {
-        self.lineages.insert(topic.to_owned(), lineage);
-        self.by_sequence.clear();
-        for (origin, entry) in std::mem::take(&mut self.by_origin) {
-            self.insert(origin, entry);
-        }
-    }
-
-    fn is_lost(&self, entry: &Entry) -> bool {
-        let TopicPartition { topic, partition } = &entry.sequence.topic_partition;
-        let Identity::TopicId(id) = &entry.identity else { return false };
-        let end = self.lineages.get(topic).and_then(|it| it.shared_end(id, *partition));
-        end.is_none_or(|end| entry.place.offset >= end)
-    }
-
-    fn has(&self, sequence: &Sequence, record: &ConsumedRecord) -> bool {
-        let Some(letters) = self.by_sequence.get(sequence) else { return false };
-        let [first, last] =
-            [0, u64::MAX].map(|stored_at| Place { offset: record.offset, stored_at });
-        letters.current.all.range(first..=last).any(|(_, (_, origin))| {
-            match self.by_origin[origin].identity {
-                Identity::TopicId(_) => true,
-                Identity::Content(hash) => hash == content_hash(record),
-            }
-        })
-    }
-
-    fn letter(&self, record: ConsumedRecord, status: DeadLetterStatus) -> DeadLetter {
-        let mut letter = DeadLetter::new(record, status);
-        let ConsumedRecord { topic, partition, offset, .. } = &letter.record;
-        let Some(lineage) = self.lineages.get(topic) else { return letter };
-        let topic_id = lineage.first_topic_id(*partition, *offset);
-        // Earlier releases read only letters with the plain origin, so that is used if it is free.
-        if self.by_origin.contains_key(letter.origin.as_bytes()) {
-            letter.origin = format::origin_with_id(&letter.record, topic_id);
-        }
-        DeadLetter { topic_id: Some(topic_id.to_owned()), ..letter }
-    }
-}
-
-impl Letters {
-    /// A lost letter keeps its place behind the earlier ones that a restore has kept.
-    fn next_due(&self, in_order: bool) -> Option<u64> {
-        let Letters { current, lost } = self;
-        let is_behind = lost.all.keys().next().is_some_and(|it| current.has_before(it.offset));
-        current.next_due(in_order, false).or_else(|| lost.next_due(in_order, is_behind))
-    }
-}
-
-impl Queue {
-    fn has_before(&self, offset: u64) -> bool {
-        self.all.keys().next().is_some_and(|first| first.offset < offset)
-    }
-
-    fn next_due(&self, in_order: bool, is_behind: bool) -> Option<u64> {
-        let (first, (status, _)) = self.all.first_key_value()?;
-        if *status != DeadLetterStatus::Failed && !is_behind {
-            return Some(first.stored_at);
-        }
-        self.retries.first().filter(|_| !in_order).map(|place| place.stored_at)
-    }
-}
-
-/// A letter of Python or TypeScript may have other bytes than its record, which then is handled
-/// once more.
-fn content_hash(record: &ConsumedRecord) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (record.timestamp_ms, &record.value).hash(&mut hasher);
-    hasher.finish()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::DeadLetterStatus::{Failed, Retry, Waiting};
-    use super::*;
-    use crate::{Ancestor, AppendRecord, EventReader};
-
-    fn record(offset: u64, value: &'static str) -> ConsumedRecord {
-        let (topic, key, value) = ("t".to_owned(), Some("bob".into()), Some(value.into()));
-        let (partition, timestamp_ms, headers, leader_epoch) = (0, 5, Vec::new(), 0);
-        ConsumedRecord { topic, partition, offset, timestamp_ms, key, value, headers, leader_epoch }
-    }
-
-    fn store(known: &mut Known, stored_at: u64, letter: &DeadLetter) {
-        let AppendRecord { key, value, .. } = format::record(letter, &EventReader::default());
-        known.apply(&ConsumedRecord { key, value, ..record(stored_at, "") });
-    }
-
-    fn has(known: &Known, record: &ConsumedRecord) -> bool {
-        known.has(&Sequence::of(record), record)
-    }
-
-    /// The topic `old` has a failed letter at offset 3, and one at offset 7 that waits behind it.
-    fn with_letters() -> Known {
-        let mut known = Known::default();
-        known.set_lineage("t", Lineage::new("old", Vec::new()));
-        for (stored_at, offset, status) in [(0, 3, Failed), (1, 7, Waiting)] {
-            let letter = known.letter(record(offset, "bad"), status);
-            assert_eq!(letter.origin(), format!("t/0:{offset}"));
-            store(&mut known, stored_at, &letter);
-        }
-        known
-    }
-
-    #[test]
-    fn a_restore_keeps_the_letters_of_shared_records_and_their_order() {
-        let mut known = with_letters();
-        known.set_lineage("t", Lineage::new("new", vec![Ancestor::new("old", Some(1), vec![7])]));
-        assert!(has(&known, &record(3, "bad")));
-        assert!(!has(&known, &record(7, "bad")));
-        let sequence = Sequence::of(&record(0, ""));
-        assert_eq!(known.by_sequence[&sequence].next_due(true), None);
-        known.remove(b"t/0:3");
-        assert_eq!(known.by_sequence[&sequence].next_due(true), Some(1));
-    }
-
-    #[test]
-    fn a_letter_of_a_deleted_topic_holds_nothing_up_and_keeps_its_name() {
-        let mut known = with_letters();
-        known.set_lineage("t", Lineage::new("new", Vec::new()));
-        let sequence = Sequence::of(&record(0, ""));
-        assert!(!has(&known, &record(3, "bad")));
-        assert!(!known.by_sequence[&sequence].current.has_before(9));
-
-        let letter = known.letter(record(3, "worse"), Failed);
-        assert_eq!(letter.origin(), "t/0:3@new");
-        store(&mut known, 2, &letter);
-        assert!(has(&known, &record(3, "worse")));
-        assert_eq!(known.by_origin.len(), 3);
-        let old = DeadLetter::new(record(3, "bad"), Retry);
-        store(&mut known, 3, &DeadLetter { topic_id: Some("old".to_owned()), ..old });
-        assert_eq!(known.by_sequence[&sequence].next_due(true), Some(3));
-    }
-
-    #[test]
-    fn a_letter_without_a_topic_id_stands_only_for_an_equal_record() {
-        let mut known = Known::default();
-        known.set_lineage("t", Lineage::new("any", Vec::new()));
-        store(&mut known, 0, &DeadLetter::new(record(3, "bad"), Failed));
-        assert!(has(&known, &record(3, "bad")));
-        assert!(!has(&known, &record(3, "corrected")));
-        assert!(!has(&known, &ConsumedRecord { timestamp_ms: 6, ..record(3, "bad") }));
-    }
+fn refused(code: ErrorCode, message: String) -> ReadError {
+    ReadError::Call(CallError::rejected_locally(code, message))
 }

@@ -3,20 +3,24 @@
 //!
 //! They are in a compacted topic, by origin. A retry rewrites a letter with another status, and the
 //! member that owns its partition then handles it; a tombstone removes it. `format` has the records
-//! (docs/formats/dead-letters.md), and `index` is what a member remembers of them.
+//! (docs/formats/dead-letters.md), and `marks` those that count crashes. `index` keeps up with the
+//! topic, and `known` decides what a member does next.
 
 mod format;
-mod index;
+#[doc(hidden)]
+pub mod index;
+mod known;
+mod marks;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::{
     AdminError, AppendError, AppendOptions, AppendRecord, Client, ConsumedRecord, EventReader,
-    FetchOptions, NewTopic, Outcome, ReadError,
+    FetchOptions, NewTopic, Outcome, ReadError, TopicPartition,
 };
 
-pub(crate) use index::{Index, Sequence};
+use self::marks::MarkKey;
 
 /// An append ends with the letter that reaches this size.
 const APPEND_BYTES: usize = 1 << 20;
@@ -116,7 +120,7 @@ impl DeadLetters {
         while offset < end {
             let records;
             (records, offset) = self.read(offset, &mut end).await?;
-            for record in records {
+            for record in records.into_iter().filter(|record| MarkKey::of(record).is_none()) {
                 let letter = record.value.is_some().then(|| format::letter(&record));
                 latest.insert(record.key, letter.map(|letter| letter.ok_or(record.offset)));
             }
@@ -139,9 +143,13 @@ impl DeadLetters {
     pub async fn retry(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
         let status = DeadLetterStatus::Retry;
         let reader = EventReader::default();
-        let marked =
-            |it: &DeadLetter| format::record(&DeadLetter { status, ..it.clone() }, &reader);
-        self.write(letters.iter().map(marked).collect()).await
+        let records = |letter: &DeadLetter| {
+            let ConsumedRecord { topic, partition, offset, .. } = &letter.record;
+            // The crashes that it has caused are forgotten, or they would fail it again at once.
+            let crashes = MarkKey(TopicPartition::new(topic, *partition), Some(*offset));
+            [crashes.tombstone(), format::record(&DeadLetter { status, ..letter.clone() }, &reader)]
+        };
+        self.write(letters.iter().flat_map(records).collect()).await
     }
 
     /// Removes these letters unhandled. The records that wait behind them are then handled.
@@ -179,22 +187,26 @@ impl DeadLetters {
         }
     }
 
-    /// Returns the letter at this offset of the topic; `None` if it was compacted or erased.
-    pub(crate) async fn get(&self, offset: u64) -> Result<Option<DeadLetter>, DeadLetterError> {
-        let one_batch = FetchOptions { max_bytes: 1, ..FetchOptions::default() };
-        let fetched = self.client.fetch(&self.topic, 0, offset, one_batch).await?;
-        Ok(fetched.records.first().filter(|it| it.offset == offset).and_then(format::letter))
+    /// Prepares to read the records of letters of one topic as events. If that is deleted or closed
+    /// to the caller, its paths are not applied.
+    ///
+    /// # Errors
+    /// As [`Client::event_reader`], if the error is retriable.
+    pub async fn event_reader(&self, letters: &[DeadLetter]) -> Result<EventReader, ReadError> {
+        let Some(first) = letters.first() else { return Ok(EventReader::default()) };
+        let records = Vec::from_iter(letters.iter().map(|letter| &letter.record));
+        for topic in [&first.record.topic, &self.topic] {
+            match Box::pin(self.client.event_reader(topic, records.clone())).await {
+                Err(error) if !error.retriable() => {}
+                reader => return reader,
+            }
+        }
+        Ok(EventReader::default())
     }
 
     /// Writes letters of one topic.
-    pub(crate) async fn put(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
-        let Some(first) = letters.first() else { return Ok(()) };
-        let records = letters.iter().map(|letter| &letter.record);
-        let reader = match Box::pin(self.client.event_reader(&first.record.topic, records)).await {
-            Err(error) if error.retriable() => return Err(error.into()),
-            // The letter has its record even without the paths and schemas of a deleted topic.
-            reader => reader.unwrap_or_default(),
-        };
+    async fn put(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
+        let reader = self.event_reader(letters).await?;
         self.write(letters.iter().map(|letter| format::record(letter, &reader)).collect()).await
     }
 

@@ -91,6 +91,10 @@ impl Commits {
         self.progress().marks.get(topic_partition)?.handled.clone()
     }
 
+    pub(super) fn committed(&self, topic_partition: &TopicPartition) -> Option<u64> {
+        self.progress().marks.get(topic_partition)?.committed
+    }
+
     pub(super) fn set_handled(&self, topic_partition: &TopicPartition, handled: Handled) {
         if let Some(mark) = self.progress().marks.get_mut(topic_partition) {
             mark.handled = Some(handled);

@@ -71,11 +71,14 @@ fn a_command_that_fails_or_hangs_holds_up_only_its_key() {
     assert_eq!(exec(handler), "b 2\n");
     assert_eq!(letters(&local, "g"), ["a failed 4 why (exit status: 1)", "a waiting 0"]);
 
-    // Events that come again are neither handled nor stored twice while they are dead letters.
-    local.succeed(&words("group seek g --topic jobs --to earliest"), "");
-    assert_eq!(exec("[ $QUIPU_EVENT_KEY != a ] || cat"), "");
-    local.succeed(&words("dead-letters retry g --all"), "");
-    assert_eq!((exec("cat"), letters(&local, "g").len()), ("fail\n1\n".to_owned(), 0));
+    // After a seek, a letter is handled again in the turn of its event.
+    let seek = words("group seek g --topic jobs --to earliest");
+    local.succeed(&seek, "");
+    assert_eq!(exec("[ $QUIPU_EVENT_KEY != a ] || exit 65"), "");
+    assert_eq!(letters(&local, "g"), ["a failed 5 exit status: 65", "a waiting 0"]);
+    local.succeed(&seek, "");
+    assert_eq!(exec("[ $QUIPU_EVENT_KEY != a ] || cat"), "fail\n1\n");
+    assert!(letters(&local, "g").is_empty());
 }
 
 #[test]

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::schedule::{Schedule, Unfinished};
@@ -21,7 +20,7 @@ use self::worker::Worker;
 use super::membership::text_of_id;
 use super::process::Work;
 use super::{GroupConsumeError, GroupConsumer, next_batch};
-use crate::dead_letters::Index;
+use crate::dead_letters::index::Index;
 use crate::{ConsumedRecord, DeadLetterError, StartAt, TopicPartition};
 
 pub use config::{AfterFailure, HandlerConfig, HandlerError, ProcessByKeyError};
@@ -31,8 +30,9 @@ const REFRESH_EVERY: Duration = Duration::from_secs(1);
 
 impl GroupConsumer {
     /// Calls `handle` for each record: for different keys concurrently, and for one key in order.
-    /// A record on which it keeps failing becomes a [dead letter](crate::DeadLetters). Returns
-    /// after `stop` completes and the running handlers have finished.
+    /// A record on which it keeps failing, or crashing the process, becomes a
+    /// [dead letter](crate::DeadLetters). Returns after `stop` completes and the running handlers
+    /// have finished.
     ///
     /// Delivery is at least once. The group's offset never passes a record that is neither handled
     /// nor a dead letter. A commit also says which later records are finished, and the next owner
@@ -83,10 +83,9 @@ impl GroupConsumer {
         W: Future<Output = Result<(), E>>,
         E: Into<HandlerError>,
     {
-        let index = Index::new(self.client.dead_letters(&self.config.group));
+        let index = Index::new(self.client.dead_letters(&self.config.group), usize::MAX);
         let in_order = config.after_failure == AfterFailure::Wait;
-        let permits = Semaphore::new(config.at_once.clamp(1, Semaphore::MAX_PERMITS));
-        let worker = Worker { client: self.client.clone(), config, index: &index, permits, handle };
+        let worker = Worker::new(self.client.clone(), config, &index, handle);
         let (mut schedule, mut jobs) = (Schedule::new(&index, in_order), FuturesUnordered::new());
         // The earlier owner of a partition may have written dead letters, so nothing starts until
         // the index was refreshed AFTER the partition was assigned.
@@ -132,6 +131,7 @@ impl GroupConsumer {
                     match result {
                         Ok(()) => {
                             (has_topic, is_fresh) = (true, true);
+                            Box::pin(self.mark_starts(&mut schedule)).await;
                             let due = schedule.due_letters();
                             jobs.extend(due.into_iter().map(|job| worker.run(job)));
                         }
@@ -166,6 +166,17 @@ impl GroupConsumer {
         ending.unwrap_or(Ok(())).and(committed.map_err(Into::into))
     }
 
+    /// Marks the start of the work on new partitions, and tells the schedule how far all are.
+    async fn mark_starts(&mut self, schedule: &mut Schedule<'_>) {
+        let position = |it: &TopicPartition| self.consumer.position(&it.topic, it.partition);
+        schedule.advance(|it| [position(it), self.commits.committed(it)]);
+        let starts = schedule.unbegun().filter_map(|it| Some((it.clone(), position(it)?)));
+        let starts = Vec::from_iter(starts);
+        for ((partition, start), begun) in starts.iter().zip(schedule.index.begin(&starts).await) {
+            schedule.begin(partition, *start, begun.is_stuck);
+        }
+    }
+
     /// Keeps the commits at the first unfinished records, and tells a due one what is finished.
     fn note_progress(&mut self, schedule: &Schedule<'_>) {
         let hold = |(key, offset): (&TopicPartition, u64)| (key.clone(), Work::at(offset));
@@ -185,7 +196,13 @@ impl GroupConsumer {
             schedule.halt(halted);
             drop(self.consumer.pause(&halted.topic, halted.partition));
         }
+        let unbegun = Vec::from_iter(schedule.unbegun().cloned());
         let Some(halted) = schedule.take_halted() else { return false };
+        let begun = halted.iter().map(|(it, _)| it).filter(|it| unbegun.binary_search(it).is_err());
+        let begun = Vec::from_iter(begun.cloned());
+        if !begun.is_empty() {
+            Box::pin(schedule.index.end(&begun)).await;
+        }
         for (halted, unfinished) in halted {
             let TopicPartition { topic, partition } = &halted;
             if let Some(Unfinished { offset_first, handled }) = unfinished {

@@ -4,11 +4,13 @@
 //! A record is finished when it is handled, or stored as a dead letter.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::dead_letters::{Index, Sequence};
+use crate::dead_letters::index::{Backlog, Index, Next, Sequence};
 use crate::group::handled::{Handled, HandledFilter};
 use crate::{ConsumedRecord, TopicPartition};
 
@@ -16,12 +18,8 @@ use crate::{ConsumedRecord, TopicPartition};
 const RECORDS_MAX: usize = 20_000;
 const BYTES_MAX: usize = 64 << 20;
 
-/// A sequence that is working through its dead letters stores new records behind them from this
-/// count on, so that they don't use up the limits above.
-const QUEUED_BEHIND_LETTERS_MAX: usize = 100;
-
 pub(super) struct Schedule<'a> {
-    index: &'a Index,
+    pub(super) index: &'a Index,
     /// Whether records wait behind the dead letters of their key.
     in_order: bool,
     partitions: BTreeMap<TopicPartition, Partition>,
@@ -31,6 +29,12 @@ pub(super) struct Schedule<'a> {
 
 #[derive(Default)]
 struct Partition {
+    /// The offset at which the work began; `None` until that is marked.
+    start: Option<u64>,
+    /// The next offset to read, or an earlier one.
+    position: u64,
+    /// Set while calls are marked, because the last owner has crashed without any progress.
+    is_stuck: Arc<AtomicBool>,
     /// The size and key of each unfinished record, by offset.
     unfinished: BTreeMap<u64, (usize, Option<Bytes>)>,
     /// The offset after the last finished record.
@@ -52,12 +56,13 @@ pub(super) struct Job {
     pub(super) sequence: Sequence,
     pub(super) step: Step,
     pub(super) is_halted: watch::Receiver<bool>,
+    pub(super) is_stuck: Arc<AtomicBool>,
 }
 
 pub(super) enum Step {
     Handle(ConsumedRecord),
-    /// Handles the dead letter at this offset of their topic.
-    HandleLetter(u64),
+    /// Handles the dead letter with this origin.
+    HandleLetter(String),
     /// Stores records behind a dead letter.
     Store(Vec<ConsumedRecord>),
 }
@@ -90,10 +95,34 @@ impl<'a> Schedule<'a> {
         self.partitions.keys()
     }
 
+    /// The partitions whose start is not marked yet.
+    pub(super) fn unbegun(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.partitions.iter().filter(|(_, it)| it.start.is_none()).map(|(key, _)| key)
+    }
+
+    pub(super) fn begin(&mut self, topic_partition: &TopicPartition, start: u64, is_stuck: bool) {
+        if let Some(partition) = self.partitions.get_mut(topic_partition) {
+            partition.start = Some(start);
+            partition.is_stuck.store(is_stuck, Ordering::Relaxed);
+        }
+    }
+
+    /// Learns each partition's next offset to read, and its committed offset.
+    pub(super) fn advance(&mut self, offsets: impl Fn(&TopicPartition) -> [Option<u64>; 2]) {
+        for (topic_partition, partition) in &mut self.partitions {
+            let [position, committed] = offsets(topic_partition);
+            partition.position = position.unwrap_or(partition.position);
+            if committed > partition.start {
+                partition.is_stuck.store(false, Ordering::Relaxed);
+            }
+        }
+    }
+
     /// Queues a record of an owned partition. Returns a job unless its sequence has one.
     pub(super) fn add(&mut self, record: ConsumedRecord) -> Option<Job> {
         let sequence = Sequence::of(&record);
         let partition = self.partitions.get_mut(&sequence.topic_partition)?;
+        partition.position = record.offset + 1;
         if partition.earlier.skips(record.offset, record.key.as_ref()) {
             partition.finished_end = record.offset + 1;
             return None;
@@ -112,7 +141,13 @@ impl<'a> Schedule<'a> {
 
     /// Returns jobs for the dead letters that are due, of sequences that have no job.
     pub(super) fn due_letters(&mut self) -> Vec<Job> {
-        let due = self.index.due(self.in_order);
+        let due_in = |(topic_partition, partition): (&TopicPartition, &Partition)| {
+            let (position, in_order) = (partition.position, self.in_order);
+            let first = Sequence::new(topic_partition.clone(), None, 0);
+            let idle = Backlog { position, in_order, ..Backlog::default() };
+            self.index.sequences(&first, Some(idle), usize::MAX)
+        };
+        let due = Vec::from_iter(self.partitions.iter().flat_map(due_in));
         let job = |sequence: Sequence| {
             let queues = &mut self.partitions.get_mut(&sequence.topic_partition)?.queues;
             if queues.contains_key(&sequence) || queues.len() >= RECORDS_MAX {
@@ -126,37 +161,32 @@ impl<'a> Schedule<'a> {
 
     /// Ends a sequence's job, which has finished these offsets. Returns its next job.
     pub(super) fn next(&mut self, sequence: Sequence, finished: &[u64]) -> Option<Job> {
-        let index = self.index;
         let partition = self.partitions.get_mut(&sequence.topic_partition)?;
         let queue = partition.queues.get_mut(&sequence)?;
-        // A record comes again after a crash, although it is a dead letter already.
-        let mut stored = Vec::new();
-        while let Some(record) = queue.pop_front_if(|it| index.has(&sequence, it)) {
-            stored.push(record.offset);
-        }
-        for offset in finished.iter().chain(&stored) {
+        for offset in finished {
             let Some((bytes, _)) = partition.unfinished.remove(offset) else { continue };
             partition.finished_end = partition.finished_end.max(offset + 1);
             self.record_count -= 1;
             self.record_bytes -= bytes;
         }
-        let waits = queue.front().is_some_and(|it| index.has_before(&sequence, it.offset));
-        let waits = waits && self.in_order;
-        let step = match index.next_due(&sequence, self.in_order) {
+        let backlog = Backlog {
+            first: queue.front().map(|record| record.offset),
+            count: queue.len(),
+            position: partition.position,
+            in_order: self.in_order,
+        };
+        let step = match self.index.next(&sequence, backlog) {
             _ if *partition.is_halted.borrow() => None,
-            Some(at) if !waits || queue.len() < QUEUED_BEHIND_LETTERS_MAX => {
-                Some(Step::HandleLetter(at))
-            }
-            _ if waits => {
-                let is_new = |it: &&ConsumedRecord| !index.has(&sequence, it);
-                Some(Step::Store(queue.drain(..queue.iter().take_while(is_new).count()).collect()))
-            }
-            _ => queue.pop_front().map(Step::Handle),
+            Next::Record => queue.pop_front().map(Step::Handle),
+            Next::Letter(origin) => Some(Step::HandleLetter(origin)),
+            Next::Store => Some(Step::Store(queue.drain(..).collect())),
+            Next::Wait => None,
         };
         if step.is_none() {
             partition.queues.remove(&sequence);
         }
-        Some(Job { step: step?, sequence, is_halted: partition.is_halted.subscribe() })
+        let (is_halted, is_stuck) = (partition.is_halted.subscribe(), partition.is_stuck.clone());
+        Some(Job { step: step?, sequence, is_halted, is_stuck })
     }
 
     pub(super) fn halt(&self, topic_partition: &TopicPartition) {

@@ -1,6 +1,10 @@
 //! Runs one job: calls the handler until it succeeds or its attempts are used, and writes the dead
 //! letters. A job that pauses between attempts leaves its place to other keys.
+//!
+//! A call that may crash the process is marked first. A record whose mark is still there at the
+//! next start runs alone, so that the next crash is known to be its own.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, watch};
@@ -8,18 +12,31 @@ use tokio::time::sleep;
 
 use super::config::{Failure, HandlerConfig, HandlerError};
 use super::schedule::{Job, Step};
-use crate::dead_letters::{Index, Sequence};
-use crate::{Client, ConsumedRecord, DeadLetter, DeadLetterError, DeadLetterStatus};
+use crate::dead_letters::index::{Index, Sequence};
+use crate::{Client, ConsumedRecord, DeadLetter, DeadLetterError, TopicPartition};
 
 /// The pause after the dead letters' topic was unavailable.
 const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(250);
 
+/// A record is blamed for crashes only if it has run alone at least once.
+const CRASHES_MIN: u32 = 2;
+/// Limits `at_once`, so that one call can take all permits.
+const PERMITS_MAX: u32 = 1 << 28;
+
 pub(super) struct Worker<'a, H> {
-    pub(super) client: Client,
-    pub(super) config: HandlerConfig,
-    pub(super) index: &'a Index,
-    pub(super) permits: Semaphore,
-    pub(super) handle: H,
+    client: Client,
+    config: HandlerConfig,
+    index: &'a Index,
+    permits: Semaphore,
+    permit_count: u32,
+    handle: H,
+}
+
+/// The state of a job's partition.
+struct Signals<'a> {
+    topic_partition: &'a TopicPartition,
+    is_halted: &'a watch::Receiver<bool>,
+    is_stuck: &'a AtomicBool,
 }
 
 /// Why a job has ended before it was done.
@@ -28,16 +45,24 @@ enum Interruption {
     Failed(DeadLetterError),
 }
 
-impl<H, W, E> Worker<'_, H>
+impl<'a, H, W, E> Worker<'a, H>
 where
     H: Fn(ConsumedRecord, Option<String>) -> W,
     W: Future<Output = Result<(), E>>,
     E: Into<HandlerError>,
 {
+    pub(super) fn new(client: Client, config: HandlerConfig, index: &'a Index, handle: H) -> Self {
+        let permit_count = u32::try_from(config.at_once).unwrap_or(u32::MAX).clamp(1, PERMITS_MAX);
+        let permits = Semaphore::new(permit_count as usize);
+        Worker { client, config, index, permits, permit_count, handle }
+    }
+
     /// Returns the job's sequence, and the offsets that it has finished.
     pub(super) async fn run(&self, job: Job) -> (Sequence, Result<Vec<u64>, DeadLetterError>) {
-        let Job { sequence, step, is_halted } = job;
-        let finished = match self.step(&sequence, step, &is_halted).await {
+        let Job { sequence, step, is_halted, is_stuck } = job;
+        let topic_partition = &sequence.topic_partition;
+        let signals = Signals { topic_partition, is_halted: &is_halted, is_stuck: &is_stuck };
+        let finished = match self.step(step, &signals).await {
             Ok(offsets) => Ok(offsets),
             Err(Interruption::Halted) => Ok(Vec::new()),
             Err(Interruption::Failed(error)) => Err(error),
@@ -45,63 +70,75 @@ where
         (sequence, finished)
     }
 
-    async fn step(
-        &self,
-        sequence: &Sequence,
-        step: Step,
-        is_halted: &watch::Receiver<bool>,
-    ) -> Result<Vec<u64>, Interruption> {
-        let topic = &self.index.topic;
-        let finished = match step {
+    async fn step(&self, step: Step, signals: &Signals<'_>) -> Result<Vec<u64>, Interruption> {
+        let (index, is_halted) = (self.index, signals.is_halted);
+        let (letter, is_stored, finished) = match step {
             Step::Handle(record) => {
-                let offset = record.offset;
-                let letter = self.index.letter(record, DeadLetterStatus::Failed);
-                let Some(failed) = self.attempt(letter, is_halted).await? else {
-                    return Ok(vec![offset]);
-                };
-                let failed = [failed];
-                persist(|| topic.put(&failed), is_halted).await?;
-                vec![offset]
+                let (is_stored, finished) = (index.has(&record), vec![record.offset]);
+                (Some(index.letter(record)), is_stored, finished)
             }
-            Step::HandleLetter(stored_at) => {
-                if let Some(letter) = persist(|| topic.get(stored_at), is_halted).await? {
-                    let handled = [letter.clone()];
-                    match self.attempt(letter, is_halted).await?.map(|failed| [failed]) {
-                        Some(failed) => persist(|| topic.put(&failed), is_halted).await?,
-                        None => persist(|| topic.remove(&handled), is_halted).await?,
-                    }
-                } else {
-                    self.index.forget(sequence, stored_at);
-                }
-                Vec::new()
+            Step::HandleLetter(origin) => {
+                (persist(|| index.get(&origin), is_halted).await?, true, Vec::new())
             }
             Step::Store(records) => {
-                let waiting = |record| self.index.letter(record, DeadLetterStatus::Waiting);
-                let letters = Vec::from_iter(records.into_iter().map(waiting));
-                persist(|| topic.put(&letters), is_halted).await?;
-                letters.iter().map(|letter| letter.record.offset).collect()
+                persist(|| index.store(&records), is_halted).await?;
+                (None, false, records.iter().map(|record| record.offset).collect())
             }
         };
+        if let Some(letter) = letter {
+            match self.attempt(&letter, is_stored, signals).await? {
+                None if !is_stored => return Ok(finished),
+                None => {
+                    let handled = [letter];
+                    persist(|| index.topic.remove(&handled), is_halted).await?;
+                }
+                Some((failures, error)) => {
+                    let attempts = letter.attempts.saturating_add(failures);
+                    let origin = letter.origin();
+                    tracing::warn!(origin, attempts, error, "a record is a dead letter");
+                    let fail = || index.fail(letter.clone(), attempts, error.clone());
+                    persist(fail, is_halted).await?;
+                }
+            }
+        }
         // The sequence's next job depends on what this one has written.
-        persist(|| self.index.refresh(), is_halted).await?;
+        persist(|| index.refresh(), is_halted).await?;
         Ok(finished)
     }
 
-    /// Returns the letter with its new attempts and error, unless the handler has succeeded.
+    /// Returns the count of failures and the last error, unless the handler has succeeded.
     async fn attempt(
         &self,
-        letter: DeadLetter,
-        is_halted: &watch::Receiver<bool>,
-    ) -> Result<Option<DeadLetter>, Interruption> {
+        letter: &DeadLetter,
+        is_stored: bool,
+        Signals { topic_partition, is_halted, is_stuck }: &Signals<'_>,
+    ) -> Result<Option<(u32, String)>, Interruption> {
+        let offset = letter.record.offset;
+        let crashes = self.index.crashes(topic_partition, offset);
+        if crashes >= self.config.attempts.max(CRASHES_MIN) {
+            return Ok(Some((
+                crashes,
+                format!("the member has crashed in {crashes} calls for it"),
+            )));
+        }
         let (mut failures, mut backoff) = (0, self.config.backoff.initial);
-        let error = loop {
-            let permit = unless_halted(self.permits.acquire(), is_halted).await?;
+        loop {
+            let permits =
+                self.permits.acquire_many(if crashes > 0 { self.permit_count } else { 1 });
+            let permits = unless_halted(permits, is_halted).await?;
+            // No committed offset shows that a stored letter keeps crashing the process.
+            let is_marked = crashes > 0 || is_stored || is_stuck.load(Ordering::Relaxed);
+            if is_marked {
+                Box::pin(self.index.set_crashes(topic_partition, offset, crashes + 1)).await;
+            }
             let (record, topic_id) = (letter.record.clone(), letter.topic_id.clone());
             let call = async { (self.handle)(record, topic_id).await.map_err(Into::into) };
-            let Err(HandlerError(failure)) = letter.record.as_cause().during(call).await else {
-                return Ok(None);
-            };
-            drop(permit);
+            let result = letter.record.as_cause().during(call).await;
+            if is_marked {
+                Box::pin(self.index.set_crashes(topic_partition, offset, 0)).await;
+            }
+            drop(permits);
+            let Err(HandlerError(failure)) = result else { return Ok(None) };
             let pause = match failure {
                 Failure::Postponed(pause) => pause,
                 Failure::Retriable(_) if failures + 1 < self.config.attempts => {
@@ -110,13 +147,12 @@ where
                     backoff = pause.saturating_mul(2);
                     pause - (pause / 4).mul_f64(self.client.shared.fork_rng().f64())
                 }
-                Failure::Retriable(error) | Failure::Permanent(error) => break error,
+                Failure::Retriable(error) | Failure::Permanent(error) => {
+                    return Ok(Some((failures + 1, error)));
+                }
             };
             unless_halted(sleep(pause), is_halted).await?;
-        };
-        let attempts = letter.attempts.saturating_add(failures + 1);
-        tracing::warn!(origin = letter.origin(), attempts, error, "a record is a dead letter");
-        Ok(Some(DeadLetter { status: DeadLetterStatus::Failed, attempts, error, ..letter }))
+        }
     }
 }
 
