@@ -1,8 +1,8 @@
 //! Converts the client library's errors back into the node's, keeping code and outcome.
 
 use quipu_client::{
-    AdminError, AppendError, CallError, Code, ConnectError, ErrorCode, GroupError, ReadError,
-    RepositoryError,
+    AdminError, AppendError, CallError, Code, ConnectError, DeadLetterError, ErrorCode, GroupError,
+    ReadError, RepositoryError,
 };
 use quipu_query::position::PositionError;
 use quipu_query::state::StateError;
@@ -83,6 +83,17 @@ impl IntoApiError for AdminError {
         match self {
             AdminError::Call(call) => call.into_api_error(),
             _ => error(self.code(), &self),
+        }
+    }
+}
+
+impl IntoApiError for DeadLetterError {
+    fn into_api_error(self) -> ApiError {
+        match self {
+            DeadLetterError::Create(error) => error.into_api_error(),
+            DeadLetterError::Read(error) => error.into_api_error(),
+            DeadLetterError::Append(error) => error.into_api_error(),
+            _ => ApiError::invalid(self.to_string()),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
-use quipu_client::ConsumedRecord;
+use quipu_client::{ConsumedRecord, EventReader};
 use quipu_event::{Encoded, EventError};
 
 use crate::error::Converted as _;
@@ -21,6 +21,16 @@ pub struct Event {
     pub cause: Option<usize>,
 }
 
+impl Event {
+    pub(crate) fn of(record: &ConsumedRecord, reader: &EventReader) -> Event {
+        let event = reader.event(record);
+        let encoded = record.value.as_deref().and_then(Encoded::of);
+        let is_decoded = encoded.is_some_and(|value| !value.is_json()) && event.data().is_some();
+        let record = record.in_binary_mode(&event);
+        Event { record, error: event.error().cloned(), is_decoded, cause: None }
+    }
+}
+
 impl Session {
     pub fn decode(&self, records: Vec<ConsumedRecord>) -> BoxFuture<'_, ApiResult<Vec<Event>>> {
         Box::pin(async move {
@@ -29,14 +39,7 @@ impl Session {
             for run in runs {
                 let reader =
                     self.client.event_reader(&run[0].topic, run).boxed().await.converted()?;
-                events.extend(run.iter().map(|record| {
-                    let event = reader.event(record);
-                    let encoded = record.value.as_deref().and_then(Encoded::of);
-                    let is_decoded =
-                        encoded.is_some_and(|value| !value.is_json()) && event.data().is_some();
-                    let record = record.in_binary_mode(&event);
-                    Event { record, error: event.error().cloned(), is_decoded, cause: None }
-                }));
+                events.extend(run.iter().map(|record| Event::of(record, &reader)));
             }
             Ok(events)
         })

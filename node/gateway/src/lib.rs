@@ -7,6 +7,7 @@
 //! - `append`: places records in partitions, and makes retries safe; `atomic`: all or nothing.
 //! - `reader`: reads many partitions from a `cursor`; `watermarks` wakes readers that wait.
 //! - `member`: consumes in a group, without state on this node.
+//! - `letters`: a group's dead letters; `handler` keeps them for a member.
 //! - `queries`: get, trace, state, history and diff; `event` decodes what they return.
 //! - `sql`: passes statements to `quipu-sql`.
 
@@ -15,6 +16,8 @@ mod atomic;
 mod cursor;
 mod error;
 mod event;
+mod handler;
+mod letters;
 mod member;
 mod queries;
 mod reader;
@@ -27,6 +30,8 @@ pub use atomic::AtomicPart;
 pub use cursor::Cursor;
 pub use error::IntoApiError;
 pub use event::Event;
+pub use handler::{Handler, Step};
+pub use letters::LetterAction;
 pub use member::{Poll, Polled};
 pub use queries::{FoldResult, Found, History, KeyFold, Revision, Search, SearchKind};
 pub use reader::{Page, Read, Reader};

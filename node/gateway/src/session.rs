@@ -16,6 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cursor::TopicIdentity;
 use crate::error::Converted as _;
+use crate::letters::LetterIndexes;
 use crate::watermarks::Watermarks;
 use node_runtime::config::Security;
 use node_runtime::env::{self, Certified, ConnectionInfo, Listener, Network, Socket};
@@ -34,6 +35,7 @@ pub struct Gateway {
     /// for its pages.
     topics: Mutex<BTreeMap<TopicName, (TopicRecord, Arc<Semaphore>)>>,
     pub(crate) watermarks: Watermarks,
+    pub(crate) letters: LetterIndexes,
     pub(crate) pages: Semaphore,
     pub(crate) folds: Semaphore,
     pub(crate) searches: Semaphore,
@@ -88,6 +90,7 @@ impl Gateway {
             client: OnceCell::new(),
             topics: Mutex::default(),
             watermarks: Watermarks::default(),
+            letters: LetterIndexes::default(),
             pages: Semaphore::new(limits::PAGES_AT_ONCE_MAX),
             folds: Semaphore::new(limits::QUERIES_AT_ONCE_MAX),
             searches: Semaphore::new(limits::QUERIES_AT_ONCE_MAX),

@@ -14,11 +14,16 @@ use crate::problem::{Problem, Reply};
 use node_runtime::limits;
 use node_service::error::ApiError;
 
+/// Has room for a key of 1 MiB whose bytes all need an escape in JSON.
+const HANDLER_BODY_BYTES_MAX: usize = 8 << 20;
+
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum CallKind<'a> {
     /// An append to this topic, or to one of its keys.
     Append(Cow<'a, str>),
     AtomicAppend,
+    /// A call of a handler, which may name a key.
+    Handler,
     Read,
     Other,
 }
@@ -32,6 +37,7 @@ impl<'a> CallKind<'a> {
                 &(["topics", topic, "events"] | ["topics", topic, "keys", _, "events"]),
             ) => CallKind::Append(percent_decode_str(topic).decode_utf8_lossy()),
             (&Method::POST, ["append"]) => CallKind::AtomicAppend,
+            (&Method::POST, ["groups", _, "handler", _]) => CallKind::Handler,
             (&Method::GET | &Method::HEAD, _) => CallKind::Read,
             _ => CallKind::Other,
         }
@@ -58,7 +64,7 @@ impl<'a> CallKind<'a> {
             CallKind::AtomicAppend => (&[], "this call has `expected_version` instead"),
             // A cache gets the whole answer, since an erasure changes it without a new version.
             CallKind::Read => (&["If-None-Match"], "only an append can have a condition"),
-            CallKind::Other => (&[], "only an append can have a condition"),
+            CallKind::Handler | CallKind::Other => (&[], "only an append can have a condition"),
         };
         let is_refused = |name: &&str| headers.contains_key(*name) && !accepted.contains(name);
         let refused = conditions.into_iter().find(is_refused);
@@ -67,7 +73,11 @@ impl<'a> CallKind<'a> {
 
     pub(crate) fn check_body_bytes(&self, bytes: usize) -> Reply<()> {
         let is_append = matches!(self, CallKind::Append(_) | CallKind::AtomicAppend);
-        let most = if is_append { limits::API_BODY_BYTES_MAX } else { limits::API_JSON_BYTES_MAX };
+        let most = match self {
+            _ if is_append => limits::API_BODY_BYTES_MAX,
+            CallKind::Handler => HANDLER_BODY_BYTES_MAX,
+            _ => limits::API_JSON_BYTES_MAX,
+        };
         if bytes <= most {
             return Ok(());
         }

@@ -62,10 +62,10 @@ pub(crate) struct Event {
 
 #[derive(Serialize, ToSchema)]
 pub(crate) struct Key {
-    key: Option<String>,
+    pub(crate) key: Option<String>,
     /// Instead of `key`, if that is not UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
-    key_base64: Option<String>,
+    pub(crate) key_base64: Option<String>,
 }
 
 impl Key {
@@ -83,7 +83,9 @@ pub(crate) fn events(events: &[node_gateway::Event]) -> Vec<Event> {
 }
 
 impl Event {
-    fn of(node_gateway::Event { record, error, is_decoded, cause }: &node_gateway::Event) -> Event {
+    pub(crate) fn of(
+        node_gateway::Event { record, error, is_decoded, cause }: &node_gateway::Event,
+    ) -> Event {
         let (mut headers, mut headers_base64) = (BTreeMap::new(), BTreeMap::new());
         let mut headers_repeated: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for header in &record.headers {

@@ -9,6 +9,9 @@ use serde_json::Value;
 use super::nodes::{Cluster, PASSWORD};
 use super::wire::check_needs;
 
+/// What a handler's calls write is checked as an append of the caller.
+const HANDLER: &str = "read topic:t, read topic:g.dead-letters";
+
 /// Rows of operation ids, a valid query or body, and the required permissions.
 const TABLE: &[(&str, &str, &str)] = &[
     ("list_topics list_groups", "", ""),
@@ -30,6 +33,30 @@ const TABLE: &[(&str, &str, &str)] = &[
         "read group:g, read topic:t",
     ),
     ("seek", r#"{"topic":"t","to":"0"}"#, "read group:g, read topic:t"),
+    ("list_letters", "", "read topic:g.dead-letters"),
+    (
+        "retry_letters drop_letters",
+        r#"{"all":true}"#,
+        "read topic:g.dead-letters, write topic:g.dead-letters",
+    ),
+    ("begin_handling end_handling", r#"{"topic":{"name":"t","id":""},"partitions":[]}"#, HANDLER),
+    (
+        "list_sequences",
+        r#"{"topic":{"name":"t","id":""},"partitions":[],"in_order":true,"due":true}"#,
+        HANDLER,
+    ),
+    (
+        "next_step",
+        r#"{"topic":{"name":"t","id":""},"sequence":{"partition":0,"offset":0},"offsets":[],
+            "position":0,"in_order":true}"#,
+        HANDLER,
+    ),
+    (
+        "mark_call",
+        r#"{"topic":{"name":"t","id":""},"crashes":{"partition":0,"offset":0,"count":0}}"#,
+        HANDLER,
+    ),
+    ("report_result", r#"{"topic":{"name":"t","id":""},"partition":0,"offset":0}"#, HANDLER),
     ("leave", "", "read group:g"),
     ("describe_group list_offsets", "", "describe group:g"),
     ("delete_group", "", "delete group:g"),

@@ -9,8 +9,10 @@ mod atomic;
 mod cluster;
 mod consume;
 mod groups;
+mod handler;
 mod integrity;
 mod keys;
+mod letters;
 mod read;
 mod search;
 mod sql;
@@ -42,6 +44,15 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(groups::list_groups))
         .routes(routes!(groups::describe_group, groups::delete_group))
         .routes(routes!(groups::seek))
+        .routes(routes!(letters::list_letters))
+        .routes(routes!(letters::retry_letters))
+        .routes(routes!(letters::drop_letters))
+        .routes(routes!(handler::begin_handling))
+        .routes(routes!(handler::list_sequences))
+        .routes(routes!(handler::next_step))
+        .routes(routes!(handler::mark_call))
+        .routes(routes!(handler::report_result))
+        .routes(routes!(handler::end_handling))
         .routes(routes!(topics::list_topics, topics::create_topic))
         .routes(routes!(topics::describe_topic, topics::alter_topic, topics::delete_topic))
         .routes(routes!(topics::list_partitions))
