@@ -1,8 +1,11 @@
 """The clusters that the scenes share. Each scene creates topics of its own."""
 
+from contextlib import ExitStack, closing
+
 import pytest
 
 from cluster import Cluster
+from drivers import Asyncio, Blocking, TypeScript
 
 pytest_plugins = ["chromium"]
 
@@ -30,3 +33,11 @@ def secure(tmp_path_factory):
         cluster.quipu("user", "add", "root")
         cluster.quipu("acl", "add", "root", "admin")
         yield cluster
+
+
+@pytest.fixture(params=[Blocking, Asyncio, TypeScript])
+def connect(request, cluster):
+    with ExitStack() as clients:
+        yield lambda urls=cluster.urls, **options: clients.enter_context(
+            closing(request.param(urls, **options))
+        )

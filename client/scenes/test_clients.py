@@ -7,7 +7,7 @@ import multiprocessing
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import contextmanager
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -17,15 +17,7 @@ import quipu.aio
 from quipu import NewEvent, Part
 
 from cluster import AIRCRAFT, FLIGHT, LATE, ROOT, Cluster, until
-from drivers import Asyncio, Blocking, TypeScript
-
-
-@pytest.fixture(params=[Blocking, Asyncio, TypeScript])
-def connect(request, cluster):
-    with ExitStack() as clients:
-        yield lambda urls=cluster.urls, **options: clients.enter_context(
-            closing(request.param(urls, **options))
-        )
+from drivers import Blocking
 
 
 def data(events):
@@ -344,7 +336,8 @@ def test_letters_and_cursors_hold_for_the_events_that_a_restore_keeps(connect, t
         assert data(client.read(topic, cursor=kept)) == [12, 13]
         with pytest.raises(quipu.QuipuError, match="offsets 1 to 2 of partition 0"):
             client.page(topic, cursor=lost)
-        assert sorted(data(client.process(topic, 2, [], **options))) == [12, 13]
+        assert sorted(data(client.process(topic, 3, [], **options))) == [1, 12, 13]
+        assert [it["origin"] for it in own.lines("dead-letters", "ls", topic)] == [f"{topic}/0:1"]
 
 
 @pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
@@ -357,7 +350,8 @@ def test_a_letter_without_a_topic_id_stands_only_for_an_equal_event(cluster, con
         letter = {"status": "failed", "attempts": 1, "error": "", "event": event}
         origin = f"{topic}/0:{event['offset']}"
         client.append(f"{topic}.dead-letters", NewEvent("letter", letter, subject=origin))
-    assert data(client.process(topic, 2, [], group=topic, at_once=1)) == [1, 2]
+    assert sorted(data(client.process(topic, 3, [], group=topic))) == [0, 1, 2]
+    assert [it["origin"] for it in cluster.lines("dead-letters", "ls", topic)] == [f"{topic}/0:1"]
 
 
 def test_a_topic_of_dead_letters_with_several_partitions_is_refused(cluster, connect):

@@ -8,20 +8,22 @@ import asyncio
 import random
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
 from copy import deepcopy
+from functools import partial
 from inspect import isawaitable
+from itertools import islice
 from typing import Literal, Protocol, Required, TypedDict
 
 from ._callbacks import refuse_unrun, with_stack
-from ._calls import Moment, segment
-from ._dead_letters import DeadLetters, Json, Run, Sequence, origin_of, sequence_of
+from ._calls import Moment, describe_topic, segment
+from ._dead_letters import DeadLetters, Json, ReplacedError, Run, Sequence, sequence_of
 from ._errors import NotFoundError, PermanentError, QuipuError, UnavailableError
 from ._group import SESSION_ENDED, Member
 from ._progress import Progress
 from ._session import Session, warn, warn_of_outage
-from ._types import Event, event_of
+from ._types import Event, Topic, event_of
 
 # How often a member commits, polls, and looks for dead letters to handle.
 TICK_SECONDS = 1.0
@@ -29,8 +31,12 @@ BACKOFF_SECONDS_MAX = 60.0
 # Reading pauses at this many unfinished events, or characters of their data.
 UNFINISHED_MAX = 20_000
 UNFINISHED_CHARACTERS_MAX = 64 << 20
-# A key that is working through its dead letters stores new events behind them from this count on.
-QUEUED_BEHIND_LETTERS_MAX = 100
+# A step names so many of a key's unfinished events.
+STEP_OFFSETS_MAX = 1000
+# Limits the calls for dead letters, so that those for the session don't wait behind thousands.
+LETTER_CALLS_AT_ONCE = 4
+# An event is blamed for crashes only if it has run alone at least once.
+CRASHES_MIN = 2
 
 
 class Stop(Protocol):
@@ -82,15 +88,18 @@ class Processor(Member[Session]):
             session_timeout=session_timeout,
         )  # fmt: skip
         self._run, self._topic, self._handle = run, topic, handle
-        self._attempts, self._backoff, self._in_order = attempts, backoff, after_failure == "wait"
+        self._attempts, self._backoff = attempts, backoff
         self._stop = stop or asyncio.Event()
         self._tick_seconds = min(TICK_SECONDS, session_timeout / 3)
-        self._permits = asyncio.Semaphore(at_once)
-        self._letters = DeadLetters(client, run, group, topic)
+        self._at_once, self._permits = at_once, asyncio.Semaphore(at_once)
+        self._permits_turn = asyncio.Lock()
+        self._letters_of = partial(
+            DeadLetters, client, run, group, in_order=after_failure == "wait"
+        )
+        self._letters: DeadLetters
+        self._letter_calls = asyncio.Semaphore(LETTER_CALLS_AT_ONCE)
         self._halted = asyncio.Event()
         self._failure: BaseException | None = None
-        # The topic was restored or created again since the positions were read.
-        self._is_replaced = False
         # The member's partitions, and its id and generation when it got them.
         self._progress: dict[int, Progress] = {}
         self._committer: Json = {}
@@ -98,11 +107,17 @@ class Processor(Member[Session]):
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
-        await self._letters.create()
+        # An outage ends only a member that has not started.
+        self._letters = self._letters_of(await self._describe_topic())
+        with suppress(ReplacedError):
+            await self._letters.begin({})
         try:
             while not self._stop.is_set():
                 try:
                     await self._serve_assignment()
+                except ReplacedError:
+                    self._failure, self._progress = None, {}
+                    await self._tick()
                 except UnavailableError as error:
                     warn_of_outage(error)
                     self._failure = None
@@ -114,11 +129,11 @@ class Processor(Member[Session]):
 
     async def _serve_assignment(self) -> None:
         """Works until the assignment may change, or the cluster is unavailable."""
-        described = await self._letters.describe()
+        described = await self._describe_topic()
         # An outage may have prevented the last assignment's commit, which is about one topic only.
-        if self._letters.described and self._letters.described.id == described.id:
+        if self._letters.topic.id == described.id:
             await self._commit_finished()
-        self._letters.described, self._is_replaced, self._progress = described, False, {}
+        self._letters, self._progress = self._letters_of(described), {}
         committer = await self._heartbeat()
         group, metadata = await self._describe(), await self._metadata()
         # Only an unchanged generation shows that these partitions are those of `committer`.
@@ -135,36 +150,38 @@ class Processor(Member[Session]):
             and it["committed_offset"] is not None
         }
         self._halted.clear()
-        # The earlier owner of a partition may have written dead letters.
-        await self._letters.refresh()
+        await self._letters.begin(self._positions())
+        await self._letters.find(self._positions(), due=False)
         reader = self._spawn(self._read())
         try:
             while not self._stop.is_set():
-                for sequence in list(self._letters.by_sequence):
-                    is_due = self._letters.next_due(sequence, self._in_order) is not None
-                    if is_due and sequence[0] in self._progress:
-                        self._queue_of(sequence)
+                for sequence in await self._letters.find(self._positions(), due=True):
+                    self._queue_of(sequence)
                 await self._tick()
-                if self._failure or self._is_replaced or self._stop.is_set():
+                if self._failure or self._letters.is_replaced or self._stop.is_set():
                     break
                 await self._commit_finished()
                 if members_of(await self._describe()) != members:
                     break
                 if await self._heartbeat() != committer:
                     break
-                await self._letters.refresh()
         finally:
             self._halted.set()
             reader.cancel()
             await asyncio.wait([reader, *self._tasks])
-            if self._is_replaced:
+            if self._letters.is_replaced:
                 self._progress = {}
             try:
                 await self._commit_finished()
+                if self._progress:
+                    await self._letters.end(self._positions())
             except UnavailableError as error:
                 warn(f"the last handled events are not committed yet: {error}")
         if self._failure:
             raise self._failure
+
+    def _positions(self) -> dict[int, int]:
+        return {partition: it.position for partition, it in self._progress.items()}
 
     async def _tick(self) -> None:
         end = time.monotonic() + self._tick_seconds
@@ -179,9 +196,8 @@ class Processor(Member[Session]):
         # A cursor is the topic's number, and each partition with its offset.
         latest = await self._call("GET", path, query | {"from": "latest", "limit": 1})
         cursor = topic_number = latest["cursor"].split("_")[0]
-        described = self._letters.described
-        if described and described.id != (await self._letters.describe()).id:
-            self._is_replaced = True
+        if self._letters.topic.id != (await self._describe_topic()).id:
+            self._letters.is_replaced = True
             return
         cursor += "".join(f"_{number}.{it.position}" for number, it in self._progress.items())
         while True:
@@ -193,7 +209,7 @@ class Processor(Member[Session]):
             page = await self._call("GET", path, query | {"cursor": cursor, "wait_ms": 1000})
             cursor = page["cursor"]
             if cursor.split("_")[0] != topic_number:
-                self._is_replaced = True
+                self._letters.is_replaced = True
                 return
             for event in page["events"]:
                 size = len(str(event.get("data", event.get("data_base64"))))
@@ -224,37 +240,48 @@ class Processor(Member[Session]):
             del self._queues[sequence]
 
     async def _step(self, sequence: Sequence) -> bool:
-        queue, letters = self._queues[sequence], self._letters
-        due = letters.next_due(sequence, self._in_order)
-        waits = self._in_order and bool(queue) and letters.has_before(sequence, queue[0]["offset"])
-        finished = []
-        if queue and letters.has(sequence, queue[0]):
-            # An event comes again after a crash, although it is a dead letter already.
-            finished = [queue.popleft()]
-        elif due is not None and not (waits and len(queue) >= QUEUED_BEHIND_LETTERS_MAX):
-            letter = await self._letters.get(sequence, due)
-            if letter and await self._attempt(letter["event"], letter["attempts"]):
-                await self._letters.remove(letter["event"])
-        elif waits:
-            while queue and not letters.has(sequence, queue[0]):
-                finished.append(queue.popleft())
-            await letters.put([letters.identified(it) for it in finished], "waiting", 0, "")
-        elif queue:
-            finished = [queue.popleft()]
-            await self._attempt(letters.identified(finished[0]), 0)
-        else:
-            return False
-        for event in finished:
-            self._progress[event["partition"]].finish(event["offset"])
-        return True
-
-    async def _attempt(self, event: Json, earlier_attempts: int) -> bool:
-        """Returns whether the handler has succeeded. If not, the event is a dead letter."""
-        attempts, pause = 0, self._backoff
-        while True:
-            async with self._permits:
+        """Returns whether the sequence may have more to do."""
+        queue, progress = self._queues[sequence], self._progress[sequence.partition]
+        step: Json = {"action": "event" if queue else "wait", "stored": 0, "letter": None}
+        if sequence in self._letters.held:
+            async with self._letter_calls:
                 if self._halted.is_set():
                     raise HaltedError
+                offsets = [event["offset"] for event in islice(queue, STEP_OFFSETS_MAX)]
+                step = await self._letters.step(sequence, offsets, progress.position)
+        finished = [queue.popleft() for _ in range(step["stored"])]
+        if step["action"] == "event":
+            finished = [queue.popleft()]
+            await self._settle(finished[0], step["letter"] or {})
+        elif step["action"] == "letter":
+            await self._settle(step["letter"]["event"], step["letter"])
+        for event in finished:
+            progress.finish(event["offset"])
+        return step["action"] != "wait" or bool(queue)
+
+    async def _settle(self, event: Json, letter: Json) -> None:
+        """Handles an event, and removes its `letter` if it has one. Or else it gets a letter."""
+        place, origin = (event["partition"], event["offset"]), letter.get("origin")
+        crashes = letter["crashes"] if letter else self._letters.crashes.get(place, 0)
+        if crashes >= max(self._attempts, CRASHES_MIN):
+            attempts, error = crashes, f"the member has crashed in {crashes} calls for it"
+        else:
+            attempts, error = await self._attempt(event, crashes, is_letter=bool(letter))
+        if attempts:
+            attempts += letter.get("attempts", 0)
+            async with self._letter_calls:
+                origin = await self._letters.fail(event, origin, attempts, error)
+            if origin:
+                warn(f"{origin} is a dead letter: {error}")
+        elif origin:
+            async with self._letter_calls:
+                await self._letters.remove(event, origin)
+
+    async def _attempt(self, event: Json, crashes: int, *, is_letter: bool) -> tuple[int, str]:
+        """Returns the count of failures and the last error; 0 if the handler has succeeded."""
+        attempts, pause = 0, self._backoff
+        while True:
+            async with self._turn(event, crashes, is_letter=is_letter):
                 try:
                     # A copy, since the handler may change its data.
                     result: object = self._handle(event_of(deepcopy(event)))
@@ -264,20 +291,39 @@ class Processor(Member[Session]):
                     # Unless this task is cancelled, the handler has awaited one that is.
                     if (task := asyncio.current_task()) and task.cancelling():
                         raise
-                    text = with_stack(error)
                     attempts += 1
                     if attempts >= self._attempts or isinstance(error, PermanentError):
-                        break
+                        return attempts, with_stack(error)
                 else:
                     # This ends `process`: it is the program's fault, and no event's.
                     refuse_unrun("the handler", result)
-                    return True
+                    return 0, ""
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._halted.wait(), pause * random.uniform(0.75, 1))
             pause = min(2 * pause, max(self._backoff, BACKOFF_SECONDS_MAX))
-        await self._letters.put([event], "failed", earlier_attempts + attempts, text)
-        warn(f"{origin_of(event)} is a dead letter: {text}")
-        return False
+
+    @asynccontextmanager
+    async def _turn(self, event: Json, crashes: int, *, is_letter: bool) -> AsyncIterator[None]:
+        """Admits one call, and marks it if it may crash the process.
+
+        An event that was marked at a crash runs alone, so that the next one is known to be its own.
+        """
+        taken = 0
+        try:
+            async with self._permits_turn:
+                while taken < (self._at_once if crashes else 1):
+                    taken += await self._permits.acquire()
+            if self._halted.is_set():
+                raise HaltedError
+            is_marked = crashes or is_letter or event["partition"] in self._letters.stuck
+            if is_marked:
+                await self._letters.mark(event, crashes + 1)
+            yield
+            if is_marked:
+                await self._letters.mark(event, 0)
+        finally:
+            for _ in range(taken):
+                self._permits.release()
 
     async def _commit_finished(self) -> None:
         commits = {at: new for at, it in self._progress.items() if (new := it.uncommitted())}
@@ -290,6 +336,8 @@ class Processor(Member[Session]):
         for some in [[it] for it in offsets] if self._poll["where"] or not offsets else [offsets]:
             await self._commit_offsets(some)
         for at, commit in commits.items():
+            if commit[0] > self._progress[at].committed[0]:
+                self._letters.stuck.discard(at)
             self._progress[at].committed = commit
 
     async def _commit_offsets(self, offsets: list[Json]) -> None:
@@ -302,14 +350,14 @@ class Processor(Member[Session]):
             ]
             if error.code in SESSION_ENDED:
                 warn(f"events will be delivered again, since the session ended: {error}")
-            # An older node knows no metadata, and a full coordinator has no room for it.
-            elif error.code in ("INVALID_ARGUMENT", "GROUP_FULL") and plain != offsets:
+            # A full coordinator has no room for metadata.
+            elif error.code == "GROUP_FULL" and plain != offsets:
                 await self._commit_offsets(plain)
             elif error.code != "OFFSET_REGRESSION":
                 raise
 
     async def _metadata(self) -> dict[int, str | None]:
-        """Of each partition's last commit. An older node does not tell it."""
+        """Of each partition's last commit."""
         try:
             offsets = (await self._call("GET", f"{self._group}/offsets"))["offsets"]
         except NotFoundError:
@@ -320,6 +368,10 @@ class Processor(Member[Session]):
         body = self._poll | {"limit": 1, "wait_ms": 0}
         commit = (await self._call("POST", f"{self._member}/poll", body=body))["commit"]
         return {"member_id": commit["member_id"], "generation": commit["generation"]}
+
+    async def _describe_topic(self) -> Topic:
+        topic: Topic = await self._run(describe_topic(self._client, self._topic))
+        return topic
 
     async def _describe(self) -> Json:
         try:

@@ -1,9 +1,7 @@
 // The client's calls. `group` has the member of a consumer group, and `handlers` one with retries.
 
 import { checkOptions } from "./arguments.js";
-import { TOPIC_SUFFIX } from "./dead-letters.js";
 import { segment, toBase64, uuid } from "./encoding.js";
-import { QuipuError } from "./errors.js";
 import { cloudEventOf, eventOf, position } from "./events.js";
 import type {
   Appended,
@@ -182,17 +180,7 @@ export class Client {
     options: ProcessOptions,
     handle: (event: Event<Data>) => unknown,
   ): Promise<void> {
-    const processor = new Processor(this.#transport, topic, options, handle);
-    await processor.letters.refresh().catch((error: unknown) => {
-      if (!(error instanceof QuipuError && error.code === "UNKNOWN_TOPIC")) throw error;
-      const settings = {
-        "cleanup.policy": "compact",
-        "max.batch.bytes": "33554432",
-        "segment.ms": "600000",
-      };
-      return this.createTopic(options.group + TOPIC_SUFFIX, { settings });
-    });
-    await processor.run();
+    await new Processor(this.#transport, topic, options, handle).run();
   }
 
   /** Returns a key's events after the version `after`, and its version: 0 for a new key. */

@@ -75,19 +75,10 @@ export interface EventJson extends Omit<Event, "causationId" | "correlationId"> 
   key_base64?: string;
   data_base64?: string;
   headers_base64?: Record<string, string>;
-  /** Only in a dead letter: what the Rust client needs to restore the record. */
-  record?: unknown;
-  /** Only in a dead letter: the topic to which the event was first appended. */
-  topic_id?: string;
-  /** Only in a dead letter: its key, if that is not the plain origin. */
-  origin?: string;
 }
 
 export function eventOf<Data>(json: EventJson): Event<Data> {
   const { causationid, correlationid, key_base64, data_base64, headers_base64, ...rest } = json;
-  delete rest.record;
-  delete rest.topic_id;
-  delete rest.origin;
   const binary = Object.entries(headers_base64 ?? {}).map(
     ([name, text]) => [name, fromBase64(text)] as const,
   );

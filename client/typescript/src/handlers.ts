@@ -4,14 +4,16 @@
 // own cursor, polls only to keep its session, and ends its work BEFORE a poll that may release.
 
 import { checkOptions, refuseUnrun, withStack } from "./arguments.js";
-import { DeadLetters, originOf, type PageJson, sequenceOf } from "./dead-letters.js";
+import { DeadLetters, partsOf, ReplacedError, sequenceOf } from "./dead-letters.js";
+import type { DueLetter, Step } from "./dead-letters.js";
 import { segment, uuid } from "./encoding.js";
 import { NotFoundError, PermanentError, QuipuError, UnavailableError } from "./errors.js";
 import { type Event, type EventJson, eventOf, position } from "./events.js";
 import { commit, CONSUME_OPTIONS, type ConsumeOptions, leave } from "./group.js";
 import { stringifyJson } from "./json.js";
+import { Permits } from "./permits.js";
 import { Progress } from "./progress.js";
-import { describeTopic } from "./topic.js";
+import { describeTopic, type Topic } from "./topic.js";
 import type { Transport } from "./transport.js";
 
 export interface ProcessOptions extends ConsumeOptions {
@@ -35,6 +37,11 @@ interface GroupJson {
   }[];
 }
 
+interface PageJson {
+  events: EventJson[];
+  cursor: string;
+}
+
 interface OffsetsJson {
   offsets: { topic: string; partition: number; metadata?: string }[];
 }
@@ -49,27 +56,30 @@ const TICK_MS = 1_000;
 /** Reading pauses at this many unfinished events, or characters of their data. */
 const UNFINISHED_MAX = 20_000;
 const UNFINISHED_CHARACTERS_MAX = 64 << 20;
-/** A key that is working through its dead letters stores new events behind them from this count on. */
-const QUEUED_BEHIND_LETTERS_MAX = 100;
+/** A step names so many of a key's unfinished events. */
+const STEP_OFFSETS_MAX = 1_000;
+/** Limits the calls for dead letters, so that those for the session don't wait behind thousands. */
+const LETTER_CALLS_AT_ONCE = 4;
+/** An event is blamed for crashes only if it has run alone at least once. */
+const CRASHES_MIN = 2;
 
 export class Processor<Data> {
-  readonly letters: DeadLetters;
+  #letters!: DeadLetters;
+  readonly #lettersOf: (topic: Topic) => DeadLetters;
   readonly #options;
   readonly #group: string;
   readonly #member: string;
   #halt = new AbortController();
   #failure?: { error: unknown };
-  /** The topic was restored or created again since the positions were read. */
-  #isReplaced = false;
   /** The member's partitions, and its id and generation when it got them. */
   readonly #progress = new Map<number, Progress>();
   #committer?: Committer;
   readonly #queues = new Map<string, EventJson[]>();
   readonly #tasks = new Set<Promise<void>>();
-  /** The calls that wait for one of the `atOnce` places, and those that pause. */
-  readonly #waiting = new Set<() => void>();
+  readonly #permits: Permits;
+  readonly #letterCalls = new Permits(LETTER_CALLS_AT_ONCE);
+  /** Wakes the calls that pause. */
   readonly #pausing = new Set<() => void>();
-  #freePlaces: number;
 
   constructor(
     readonly transport: Transport,
@@ -86,19 +96,29 @@ export class Processor<Data> {
       throw new RangeError("atOnce and attempts start at 1; afterFailure is wait or continue");
     }
     const inOrder = afterFailure === "wait";
-    this.#options = { attempts, backoffMs, inOrder, where, start, sessionTimeoutMs, signal };
-    this.#freePlaces = atOnce;
+    // A finite count, so that one call can take all permits and give them back.
+    this.#permits = new Permits(Math.min(Math.ceil(atOnce), UNFINISHED_MAX));
+    this.#options = { attempts, backoffMs, where, start, sessionTimeoutMs, signal };
     this.#group = `/v1/groups/${segment(group)}`;
     this.#member = `${this.#group}/members/${segment(name)}`;
-    this.letters = new DeadLetters(transport, group, topic);
+    this.#lettersOf = (described) => new DeadLetters(transport, group, described, inOrder);
   }
 
   async run(): Promise<void> {
     const { signal } = this.#options;
+    const startOver = async (error: unknown) => {
+      if (!(error instanceof ReplacedError)) throw error;
+      this.#progress.clear();
+      [this.#failure, this.#halt] = [undefined, new AbortController()];
+      await this.#pause(TICK_MS);
+    };
     const serve = async () => {
       this.#failure = undefined;
-      while (!signal?.aborted) await this.#serveAssignment();
+      while (!signal?.aborted) await this.#serveAssignment().catch(startOver);
     };
+    // An outage ends only a member that has not started.
+    this.#letters = this.#lettersOf(await describeTopic(this.transport, this.topic));
+    await this.#letters.begin([]).catch(startOver);
     try {
       await this.transport.outlasting(serve);
     } finally {
@@ -108,12 +128,12 @@ export class Processor<Data> {
 
   /** Works until the assignment may change, or the cluster is unavailable. */
   async #serveAssignment(): Promise<void> {
-    const { signal, sessionTimeoutMs, inOrder } = this.#options;
+    const { signal, sessionTimeoutMs } = this.#options;
     const described = await describeTopic(this.transport, this.topic);
     // An outage may have prevented the last assignment's commit, which is about one topic only.
-    if (described.id === this.letters.described?.id) await this.#commitFinished();
+    if (described.id === this.#letters.topic.id) await this.#commitFinished();
     this.#progress.clear();
-    [this.letters.described, this.#isReplaced] = [described, false];
+    this.#letters = this.#lettersOf(described);
     const committer = await this.#heartbeat();
     const [group, metadata] = [await this.#describe(), await this.#metadata()];
     const hasChanged = async () =>
@@ -127,35 +147,40 @@ export class Processor<Data> {
       this.#progress.set(partition, new Progress(described.id, committed));
     }
     [this.#committer, this.#halt] = [committer, new AbortController()];
-    // The earlier owner of a partition may have written dead letters.
-    await this.letters.refresh();
+    await this.#letters.begin(this.#positions());
+    await this.#letters.find(this.#positions(), false);
     const halt = () => this.#haltNow();
     signal?.addEventListener("abort", halt);
     this.#spawn(this.#read());
     try {
       while (!signal?.aborted) {
-        for (const sequence of this.letters.bySequence.keys()) {
-          const isDue = this.letters.nextDue(sequence, inOrder) !== undefined;
-          if (isDue && this.#progress.has(parseInt(sequence))) this.#enqueue(sequence, []);
-        }
+        const due = await this.#letters.find(this.#positions(), true);
+        due.forEach((sequence) => this.#enqueue(sequence, []));
         await this.#pause(Math.min(TICK_MS, sessionTimeoutMs / 3));
-        if (this.#failure || this.#isReplaced || signal?.aborted) break;
+        if (this.#failure || this.#letters.isReplaced || signal?.aborted) break;
         await this.#commitFinished();
         if (membersOf(await this.#describe()) !== members) break;
         if (await hasChanged()) break;
-        await this.letters.refresh();
       }
     } finally {
       signal?.removeEventListener("abort", halt);
       halt();
       await Promise.all(this.#tasks);
-      if (this.#isReplaced) this.#progress.clear();
-      await this.#commitFinished().catch((error: unknown) => {
+      if (this.#letters.isReplaced) this.#progress.clear();
+      const end = async () => {
+        await this.#commitFinished();
+        if (this.#progress.size) await this.#letters.end(this.#positions());
+      };
+      await end().catch((error: unknown) => {
         if (!(error instanceof UnavailableError)) throw error;
         this.transport.warn(`the last handled events are not committed yet: ${error.message}`);
       });
     }
     if (this.#failure) throw this.#failure.error;
+  }
+
+  #positions(): { partition: number; position: number }[] {
+    return [...this.#progress].map(([partition, { position }]) => ({ partition, position }));
   }
 
   #haltNow(): void {
@@ -175,10 +200,10 @@ export class Processor<Data> {
     // A cursor is the topic's number, and each partition with its offset.
     const topicNumber = parseInt((await read({ from: "latest", limit: 1 })).cursor);
     const { id } = await describeTopic(this.transport, this.topic);
-    this.#isReplaced = id !== this.letters.described?.id;
+    this.#letters.isReplaced ||= id !== this.#letters.topic.id;
     let cursor = `${topicNumber}`;
     this.#progress.forEach(({ position }, partition) => (cursor += `_${partition}.${position}`));
-    while (!signal.aborted && !this.#isReplaced) {
+    while (!signal.aborted && !this.#letters.isReplaced) {
       const all = [...this.#progress.values()];
       const count = all.reduce((sum, it) => sum + it.unfinished.size, 0);
       const characters = all.reduce((sum, it) => sum + it.characters, 0);
@@ -187,8 +212,8 @@ export class Processor<Data> {
         continue;
       }
       const page = await read({ cursor }, 5_000);
-      this.#isReplaced = parseInt(page.cursor) !== topicNumber;
-      if (this.#isReplaced) return;
+      this.#letters.isReplaced ||= parseInt(page.cursor) !== topicNumber;
+      if (this.#letters.isReplaced) return;
       for (const event of page.events) {
         const [sequence, size] = [sequenceOf(event), sizeOf(event.data ?? event.data_base64)];
         const isNew = this.#progress.get(event.partition)!.add(event.offset, sequence, size);
@@ -208,9 +233,9 @@ export class Processor<Data> {
     this.#queues.set(sequence, events);
     const work = async () => {
       try {
-        // No await may come between the check for more work and the queue's removal.
-        for (let step; !this.#halt.signal.aborted && (step = this.#step(sequence, events));) {
-          for (const it of await step) this.#progress.get(it.partition)!.finish(it.offset);
+        // No await may come between the check for more events and the queue's removal.
+        for (let isIdle = false; !this.#halt.signal.aborted && (!isIdle || events.length);) {
+          isIdle = await this.#step(sequence, events);
         }
       } catch (error) {
         // The sequence's later events must not overtake the one that is left unfinished.
@@ -223,68 +248,76 @@ export class Processor<Data> {
     this.#spawn(work());
   }
 
-  /** Starts the sequence's next step, which returns the events that it has finished. */
-  #step(sequence: string, queue: EventJson[]): Promise<EventJson[]> | undefined {
-    const { inOrder } = this.#options;
-    const isLetter = (event: EventJson) => this.letters.has(sequence, event);
-    const [next, due] = [queue[0], this.letters.nextDue(sequence, inOrder)];
-    const waits = inOrder && next && this.letters.hasBefore(sequence, next.offset);
-    // An event comes again after a crash, although it is a dead letter already.
-    if (next && isLetter(next)) return Promise.resolve(queue.splice(0, 1));
-    if (due && !(waits && queue.length >= QUEUED_BEHIND_LETTERS_MAX)) {
-      return this.letters.get(sequence, due).then(async (letter) => {
-        const isHandled = letter && (await this.#attempt(letter.event, letter.attempts));
-        if (isHandled) await this.letters.write([letter.event]);
-        return [];
+  /** Returns whether the sequence has nothing to do but the events that are left in `queue`. */
+  async #step(sequence: string, queue: EventJson[]): Promise<boolean> {
+    const letters = this.#letters;
+    let step: Step = { action: queue[0] ? "event" : "wait", stored: 0, letter: null, held: false };
+    if (letters.held.has(sequence)) {
+      step = await this.#letterCalls.during(1, () => {
+        this.#halt.signal.throwIfAborted();
+        const offsets = queue.slice(0, STEP_OFFSETS_MAX).map(({ offset }) => offset);
+        const { position } = this.#progress.get(partsOf(sequence).partition)!;
+        return letters.step(sequence, offsets, position);
       });
     }
-    if (waits) {
-      const count = queue.findIndex(isLetter);
-      const events = queue.splice(0, count < 0 ? queue.length : count);
-      const letters = events.map((event) => ({
-        status: "waiting" as const,
-        attempts: 0,
-        error: "",
-        event: this.letters.identified(event),
-      }));
-      return this.letters.write(letters).then(() => events);
-    }
-    return next && this.#attempt(this.letters.identified(queue.shift()!), 0).then(() => [next]);
+    const finished = step.action === "event" ? [queue.shift()!] : queue.splice(0, step.stored);
+    if (step.action === "event") await this.#settle(finished[0]!, step.letter);
+    if (step.action === "letter") await this.#settle(step.letter!.event!, step.letter);
+    for (const it of finished) this.#progress.get(it.partition)!.finish(it.offset);
+    return step.action === "wait";
   }
 
-  /** Returns whether the handler has succeeded. If not, the event is a dead letter. */
-  async #attempt(event: EventJson, earlierAttempts: number): Promise<boolean> {
+  /** Handles an event, and removes its `letter` if it has one. Or else it gets a letter. */
+  async #settle(event: EventJson, letter: DueLetter | null): Promise<void> {
+    const crashes = letter?.crashes ?? this.#letters.crashes(event);
+    const failure =
+      crashes >= Math.max(this.#options.attempts, CRASHES_MIN)
+        ? { count: crashes, error: `the member has crashed in ${crashes} calls for it` }
+        : await this.#attempt(event, crashes, letter !== null);
+    if (failure) {
+      const attempts = (letter?.attempts ?? 0) + failure.count;
+      const fail = () => this.#letters.fail(event, letter?.origin, attempts, failure.error);
+      const origin = await this.#letterCalls.during(1, fail);
+      if (origin) this.transport.warn(`${origin} is a dead letter: ${failure.error}`);
+    } else if (letter) {
+      await this.#letterCalls.during(1, () => this.#letters.remove(event, letter.origin));
+    }
+  }
+
+  /** Returns the count of failures and the last error, unless the handler has succeeded. */
+  async #attempt(event: EventJson, crashes: number, isLetter: boolean) {
     const { attempts, backoffMs } = this.#options;
-    for (let attempt = 1; ; attempt++) {
-      if (this.#freePlaces-- <= 0) await new Promise<void>((wake) => this.#waiting.add(wake));
-      let success, failure;
-      try {
-        // A copy, since the handler may change its data.
-        if (!this.#halt.signal.aborted)
-          success = { result: await this.handle(eventOf(structuredClone(event))) };
-      } catch (error) {
-        failure = { error };
-      } finally {
-        this.#freePlaces++;
-        const [wake] = this.#waiting;
-        if (wake && this.#waiting.delete(wake)) wake();
-      }
+    for (let count = 1; ; count++) {
+      const outcome = await this.#call(event, crashes, isLetter);
       // A refusal ends `process`: it is the program's fault, and no event's.
-      if (success) return (refuseUnrun(success.result), true);
-      if (!failure) throw this.#halt.signal.reason;
-      if (attempt >= attempts || failure.error instanceof PermanentError) {
-        const error = withStack(failure.error)
-          .slice(0, 2_000)
-          .replace(/\p{Cs}/gu, "?");
-        await this.letters.write([
-          { status: "failed", attempts: earlierAttempts + attempt, error, event },
-        ]);
-        this.transport.warn(`${originOf(event)} is a dead letter: ${error}`);
-        return false;
+      if ("result" in outcome) return void refuseUnrun(outcome.result);
+      if (count >= attempts || outcome.error instanceof PermanentError) {
+        return { count, error: withStack(outcome.error) };
       }
-      const pauseMs = Math.min(backoffMs * 2 ** (attempt - 1), Math.max(backoffMs, 60_000));
+      const pauseMs = Math.min(backoffMs * 2 ** (count - 1), Math.max(backoffMs, 60_000));
       await this.#pause(pauseMs * (1 - Math.random() / 4));
     }
+  }
+
+  /**
+   * Calls the handler once, and marks the call if it may crash the process. An event that was
+   * marked at a crash runs alone, so that the next one is known to be its own.
+   */
+  #call(event: EventJson, crashes: number, isLetter: boolean) {
+    return this.#permits.during(crashes ? this.#permits.count : 1, async () => {
+      this.#halt.signal.throwIfAborted();
+      const isMarked = crashes > 0 || isLetter || this.#letters.stuck.has(event.partition);
+      if (isMarked) await this.#letters.mark(event, crashes + 1);
+      let outcome: { result: unknown } | { error: unknown };
+      try {
+        // A copy, since the handler may change its data.
+        outcome = { result: await this.handle(eventOf(structuredClone(event))) };
+      } catch (error) {
+        outcome = { error };
+      }
+      if (isMarked) await this.#letters.mark(event, 0);
+      return outcome;
+    });
   }
 
   async #commitFinished(): Promise<void> {
@@ -296,10 +329,14 @@ export class Processor<Data> {
     for (const some of this.#options.where ? offsets.map((it) => [it]) : [offsets]) {
       await commit(this.transport, this.#group, { ...this.#committer, offsets: some });
     }
-    for (const it of offsets) this.#progress.get(it.partition)!.committed = it;
+    for (const it of offsets) {
+      const progress = this.#progress.get(it.partition)!;
+      if (it.offset > progress.committed.offset) this.#letters.stuck.delete(it.partition);
+      progress.committed = it;
+    }
   }
 
-  /** Of each partition's last commit. An older node does not tell it. */
+  /** Of each partition's last commit. */
   async #metadata(): Promise<Map<number, string | undefined>> {
     const call = this.transport.call<OffsetsJson>("GET", `${this.#group}/offsets`);
     const { offsets } = await call.catch((error: unknown) => {

@@ -1,4 +1,4 @@
-// Creates and describes a topic, and tells which events it shares with those it was restored from.
+// Creates and describes a topic.
 
 import { segment } from "./encoding.js";
 import { AccessError, QuipuError } from "./errors.js";
@@ -80,12 +80,6 @@ export async function describeTopic(transport: Transport, name: string): Promise
     endOffsets: it.end_offsets,
   }));
   return { ...json, id: json.id ?? null, ancestors };
-}
-
-/** The id of the topic to which the event at this offset was first appended. */
-export function firstTopicId(topic: Topic, partition: number, offset: number): string | null {
-  const having = topic.ancestors.filter((it) => offset < (it.endOffsets[partition] ?? 0));
-  return having.at(-1)?.id ?? topic.id;
 }
 
 /** A setting's value without its unit, or with its items sorted. */

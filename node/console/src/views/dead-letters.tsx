@@ -1,25 +1,34 @@
 // The groups that have dead letters, and one group's letters, which can be retried or dropped.
 
-import { appendsOf, eventsPath, type Letter, letterOf, originOf } from "client/dead-letters";
-import { type PageJson, TOPIC_SUFFIX } from "client/dead-letters";
+import { segment } from "client/encoding";
 import type { EventJson } from "client/events";
-import { href, type Params } from "../address";
-import { send, sendWithRetries, useGet, useLoad } from "../api";
+import { changed, href, type Params } from "../address";
+import { sendWithRetries, useGet } from "../api";
 import { Form } from "../form";
 import { count } from "../format";
 import { Json } from "../json";
-import { type Columns, Loaded, Table } from "../table";
+import { type Columns, Loaded, PAGE_ROWS, Table } from "../table";
 import { eventHref } from "./events";
 
-interface Read {
-  letters: Map<string | null, Letter>;
-  cursor?: string;
+interface Letter {
+  origin: string;
+  status: keyof typeof STATUS;
+  attempts: number;
+  error: string;
+  event: EventJson | null;
 }
 
+interface LetterPage {
+  letters: Letter[];
+  cursor: string | null;
+  counts: Record<Letter["status"], number>;
+}
+
+const TOPIC_SUFFIX = ".dead-letters";
 const STATUS = { failed: "failed", waiting: "waits for its key", retry: "to retry" };
 
-export function DeadLetters({ params: { group } }: { params: Params }) {
-  return group ? <Letters group={group} /> : <Groups />;
+export function DeadLetters({ params: { group, cursor } }: { params: Params }) {
+  return group ? <Letters group={group} cursor={cursor} /> : <Groups />;
 }
 
 function Groups() {
@@ -52,31 +61,32 @@ function Groups() {
 }
 
 function Summary({ group }: { group: string }) {
-  const { data, error } = useLetters(group, 10_000);
-  return <>{error?.message ?? (data ? summary([...data.letters.values()]) : "…")}</>;
+  const { data, error } = useGet<LetterPage>(pathOf(group), { limit: 1 }, 10_000);
+  return <>{error?.message ?? (data ? summary(data) : "…")}</>;
 }
 
-function Letters({ group }: { group: string }) {
-  const read = useLetters(group, 1_000);
-  const write = async (letters: (Letter | EventJson)[]) => {
-    for (const call of appendsOf(letters)) await sendWithRetries("POST", eventsPath(group), call);
+function Letters({ group, cursor }: { group: string; cursor?: string }) {
+  const read = useGet<LetterPage>(pathOf(group), { cursor, limit: PAGE_ROWS }, 1_000);
+  const act = async (action: string, choice: object) => {
+    await sendWithRetries("POST", `${pathOf(group)}/${action}`, { body: JSON.stringify(choice) });
   };
-  const retry = (letters: Letter[]) => write(letters.map((it) => ({ ...it, status: "retry" })));
-  const drop = (letters: Letter[], what: string) =>
-    confirm(`Drop ${what} unhandled?`) ? write(letters.map(({ event }) => event)) : undefined;
+  const drop = (choice: object, what: string) =>
+    confirm(`Drop ${what} unhandled?`) ? act("drop", choice) : undefined;
   const columns: Columns<Letter> = {
-    Origin: ({ event }) => <a href={eventHref(event)}>{originOf(event)}</a>,
-    Key: ({ event }) => event.key ?? event.key_base64,
+    Origin: ({ origin, event }) => (event ? <a href={eventHref(event)}>{origin}</a> : origin),
+    Key: ({ event }) => event?.key ?? event?.key_base64,
     Status: ({ status }) => STATUS[status],
-    "Attempts#": ({ attempts }) => count(attempts),
-    Error: ({ error }) => (error ? <div class="value">{error}</div> : null),
-    Event: ({ event }) => <Json value={event} />,
-    " ": (letter) => (
+    " ": ({ origin, status }) => (
       <div class="row">
-        {letter.status === "failed" && <Form button="Retry" submit={() => retry([letter])} />}
-        <Form button="Drop" submit={() => drop([letter], originOf(letter.event))} />
+        {status === "failed" && (
+          <Form button="Retry" submit={() => act("retry", { origins: [origin] })} />
+        )}
+        <Form button="Drop" submit={() => drop({ origins: [origin] }, origin)} />
       </div>
     ),
+    "Attempts#": ({ attempts }) => count(attempts),
+    Error: ({ error }) => (error ? <div class="value">{error}</div> : null),
+    Event: ({ event }) => (event ? <Json value={event} /> : "You may not read its topic."),
   };
   return (
     <>
@@ -84,54 +94,32 @@ function Letters({ group }: { group: string }) {
         Dead letters of <a href={href("group", { group })}>{group}</a>
       </h1>
       <Loaded of={read}>
-        {({ letters }) => {
-          const rows = [...letters.values()].sort(byOrigin);
-          const failed = rows.filter(({ status }) => status === "failed");
-          return (
-            <section>
-              <h2>{summary(rows)}</h2>
-              <Table rows={rows} columns={columns} rowKey={({ event }) => originOf(event)} />
-              {failed.length > 1 && (
-                <div class="row">
-                  <Form button="Retry all" submit={() => retry(failed)} />
-                  <Form button="Drop all" submit={() => drop(failed, "all failed events")} />
-                </div>
-              )}
-            </section>
-          );
-        }}
+        {(page) => (
+          <section>
+            <h2>{summary(page)}</h2>
+            <Table rows={page.letters} columns={columns} rowKey={({ origin }) => origin} />
+            {page.cursor && (
+              <p>
+                <a href={changed({ cursor: page.cursor })}>Next page</a>
+              </p>
+            )}
+            {page.counts.failed > 1 && (
+              <div class="row">
+                <Form button="Retry all" submit={() => act("retry", { all: true })} />
+                <Form button="Drop all" submit={() => drop({ all: true }, "all failed events")} />
+              </div>
+            )}
+          </section>
+        )}
       </Loaded>
     </>
   );
 }
 
-/** Reads the whole topic once, and then what is new. */
-function useLetters(group: string, againMs: number) {
-  const load = async (signal: AbortSignal, previous?: Read): Promise<Read> => {
-    const letters = new Map(previous?.letters);
-    for (let cursor = previous?.cursor; ;) {
-      const page = await send<PageJson>("GET", eventsPath(group), { query: { cursor }, signal });
-      for (const record of page.events) {
-        const letter = letterOf(record);
-        if (letter) letters.set(record.key, letter);
-        else letters.delete(record.key);
-      }
-      cursor = page.cursor;
-      if (!page.more) return { letters, cursor };
-    }
-  };
-  return useLoad(group, load, againMs);
+function pathOf(group: string): string {
+  return `/v1/groups/${segment(group)}/dead-letters`;
 }
 
-function summary(letters: Letter[]): string {
-  const of = (status: string) => count(letters.filter((it) => it.status === status).length);
-  return `Failed: ${of("failed")} · Waiting: ${of("waiting")} · To retry: ${of("retry")}`;
-}
-
-function byOrigin({ event: one }: Letter, { event: other }: Letter): number {
-  return (
-    one.topic.localeCompare(other.topic) ||
-    one.partition - other.partition ||
-    one.offset - other.offset
-  );
+function summary({ counts: { failed, waiting, retry } }: LetterPage): string {
+  return `Failed: ${count(failed)} · Waiting: ${count(waiting)} · To retry: ${count(retry)}`;
 }

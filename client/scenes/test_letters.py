@@ -1,0 +1,169 @@
+"""Dead letters through the nodes' API: seeks, crashes, erasures, permissions, and operators."""
+
+import subprocess
+import sys
+
+import pytest
+import quipu
+from quipu import NewEvent
+
+from cluster import ROOT, until
+
+pytestmark = pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
+
+# Handlers of the group that has its topic's name, which kill their process at the event 3.
+PYTHON = """
+import os, sys, quipu
+quipu.Client().process(sys.argv[1], lambda event: event.data == 3 and os.kill(os.getpid(), 9),
+    group=sys.argv[1], name="w", attempts=2)
+"""
+JAVASCRIPT = f"""
+import * as quipu from "{(ROOT / "client/typescript/dist/src/index.js").as_uri()}";
+const options = {{ group: process.argv[1], name: "w", attempts: 2 }};
+await new quipu.Client().process(options.group, options,
+    (event) => event.data === 3 && process.kill(process.pid, "SIGKILL"));
+"""
+COMMAND = 'quipu consume "$0" -g "$0" -q --session 5s --attempts 2 --exec "$1"'
+
+
+def data(events):
+    return [event["data"] for event in events]
+
+
+def letters(cluster, group, **options):
+    page = cluster.call("GET", f"groups/{group}/dead-letters", **options)
+    return [(it["event"]["data"], it["status"], it["attempts"]) for it in page["letters"]]
+
+
+def append(cluster, topic, **keys):
+    events = [NewEvent("t", it, subject=key) for key, numbers in keys.items() for it in numbers]
+    quipu.Client(cluster.urls).append(topic, events)
+
+
+def fail(cluster, topic, pattern="."):
+    command = f"! grep -q {pattern} || exit 65"
+    cluster.quipu("consume", topic, "-g", topic, "-q", "--idle-exit", "3s", "--exec", command)
+
+
+@pytest.mark.parametrize("command", [["seek", "--to", "earliest", "--topic"], ["rm", "--yes"]])
+def test_a_group_that_begins_again_gets_each_event_once_and_in_order(cluster, connect, command):
+    client, topic = connect(), cluster.topic(1)
+    append(cluster, topic, a=[1, 2, 3, 4], b=[5])
+    fail(cluster, topic, "2")
+    assert letters(cluster, topic) == [(2, "failed", 1), (3, "waiting", 0), (4, "waiting", 0)]
+    cluster.quipu("group", command[0], topic, *command[1:], *[topic] * (command[0] == "seek"))
+    handled = data(client.process(topic, 5, [], group=topic))
+    assert ([it for it in handled if it < 5], len(handled)) == ([1, 2, 3, 4], 5)
+    assert letters(cluster, topic) == []
+
+
+@pytest.mark.parametrize("program", ["python", "javascript", "command"])
+def test_an_event_that_kills_its_process_becomes_a_dead_letter_and_no_other_does(cluster, program):
+    topic = cluster.topic(1)
+    append(cluster, topic, a=[1], b=[2], huge=[3, 4], c=[5], d=[6])
+    command = {
+        "python": [sys.executable, "-c", PYTHON, topic],
+        "javascript": ["node", "--input-type=module", "-e", JAVASCRIPT, topic],
+        "command": ["sh", "-c", f"exec {COMMAND}", topic, "! grep -q 3 || kill -9 $PPID"],
+    }[program]
+
+    def is_done():
+        group = cluster.send("GET", f"groups/{topic}").json()
+        lags = [it["lag"] for it in group.get("partitions", [])]
+        return lags == [0] and [it[1] for it in letters(cluster, topic)] == ["failed", "waiting"]
+
+    def is_killed():
+        with subprocess.Popen(command, cwd=cluster.folder, env=cluster.env) as member:
+            try:
+                until(lambda: member.poll() is not None or is_done())
+                assert member.poll() in (None, -9)
+                return member.poll() is not None
+            finally:
+                member.kill()
+
+    def crashes():
+        return next(count for count in range(10) if not is_killed())
+
+    # Each move of the committed offset costs one more.
+    assert crashes() in (3, 4, 5)
+    assert letters(cluster, topic) == [(3, "failed", 2), (4, "waiting", 0)]
+    cluster.call("POST", f"groups/{topic}/dead-letters/retry", {"all": True})
+    assert crashes() == 2
+    assert letters(cluster, topic) == [(3, "failed", 4), (4, "waiting", 0)]
+
+
+def test_an_operator_pages_through_letters_and_retries_and_drops_them(cluster):
+    topic = cluster.topic(1)
+    path = f"groups/{topic}/dead-letters"
+    append(cluster, topic, a=[0, 1], **{f"k{it}": [it] for it in range(2, 12)})
+    fail(cluster, topic)
+    pages = [cluster.call("GET", path, limit=5)]
+    while cursor := pages[-1]["cursor"]:
+        pages.append(cluster.call("GET", path, limit=5, cursor=cursor))
+    assert [it["event"]["data"] for page in pages for it in page["letters"]] == list(range(12))
+    assert pages[2]["counts"] == {"failed": 11, "waiting": 1, "retry": 0}
+
+    origins = [f"{topic}/0:0", "unknown"]
+    retried = cluster.call("POST", f"{path}/retry", {"origins": origins}, node=1)
+    assert retried == {"count": 1, "missing": ["unknown"]}
+    assert cluster.call("POST", f"{path}/drop", {"all": True}, node=2)["count"] == 10
+    assert letters(cluster, topic) == [(0, "retry", 1), (1, "waiting", 0)]
+    assert cluster.send("POST", f"{path}/drop", {}).status == 400
+    assert cluster.send("GET", path, cursor="x").status == 400
+
+    own = {"name": topic, "id": cluster.call("GET", f"topics/{topic}")["id"]}
+    twice = {"topic": own, "partitions": [{"partition": 0, "position": 0}] * 2}
+    assert cluster.send("POST", f"groups/{topic}/handler/begin", twice).status == 400
+
+    cluster.quipu("topic", "rm", f"{topic}.dead-letters", "--yes")
+    cluster.topic(1, f"{topic}.dead-letters")
+    assert letters(cluster, topic) == []
+
+
+def test_an_event_that_is_erased_during_its_call_gets_no_letter(cluster):
+    client, topic = quipu.Client(cluster.urls), cluster.topic(1)
+    append(cluster, topic, ada=[1], bob=[2])
+
+    class Stop:
+        calls = 0
+
+        def is_set(self):
+            return self.calls == 2
+
+    def handle(event):
+        if event.key == "ada":
+            client.erase(topic, "ada")
+        Stop.calls += 1
+        raise quipu.PermanentError
+
+    client.process(topic, handle, group=topic, stop=Stop())
+    assert letters(cluster, topic) == [(2, "failed", 1)]
+
+
+def test_a_long_or_binary_key_waits_behind_its_letter(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    keys = b"\x01" * 200_000, b"\xfe"
+    lines = b"".join(b"%s:%d\n" % (keys[it % 2], it) for it in range(4)) + b"k:4\n"
+    command = ["quipu", "append", topic, "-K", ":"]
+    subprocess.run(command, input=lines, cwd=cluster.folder, env=cluster.env, check=True)
+    options = {"group": topic, "attempts": 1, "at_once": 1}
+    assert data(client.process(topic, 1, [0, 1], **options)) == [4]
+    cluster.quipu("dead-letters", "retry", topic, "--all")
+    handled = data(client.process(topic, 4, [], **options))
+    assert sorted(handled, key=lambda it: it % 2) == [0, 2, 1, 3]
+
+
+def test_letters_show_no_event_of_a_topic_that_their_reader_may_not_read(secure):
+    topic = secure.topic(1)
+    secure.quipu("append", topic, input="1\n")
+    fail(secure, topic)
+    secure.quipu("user", "add", "clerk", "--no-password")
+    login = {"Authorization": f"Bearer {secure.quipu('token', 'add', 'clerk').strip()}"}
+    path = f"groups/{topic}/dead-letters"
+    assert secure.send("GET", path, None, login).status == 403
+    secure.quipu("acl", "add", "clerk", "read", f"topic:{topic}.dead-letters")
+    [letter] = secure.call("GET", path, None, login)["letters"]
+    assert (letter["status"], letter["event"]) == ("failed", None)
+    assert secure.send("POST", f"{path}/drop", {"all": True}, login).status == 403
+    secure.quipu("acl", "add", "clerk", "read", f"topic:{topic}")
+    assert letters(secure, topic, headers=login) == [(1, "failed", 1)]
