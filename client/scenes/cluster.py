@@ -41,11 +41,17 @@ class Cluster:
         self.env.pop("QUIPU_NODES", None)
 
     def __enter__(self):
-        try:
-            self.quipu("cluster", "up", "--base-port", random.randrange(21000, 31000), *self.flags)
-        except AssertionError:
-            self.__exit__()
-            raise
+        for tries_left in range(5, -1, -1):
+            try:
+                port = random.randrange(21000, 31000)
+                self.quipu("cluster", "up", "--base-port", port, *self.flags)
+                break
+            except AssertionError as error:
+                if "nothing was started" not in str(error):
+                    self.__exit__()
+                    raise
+                if not tries_left:
+                    raise
         self.authority = self.folder / ".quipu/tls/authority.pem"
         self.ssl = (
             ssl.create_default_context(cafile=self.authority) if self.authority.exists() else None
