@@ -139,7 +139,8 @@ def lose_tiered_records(scene: Scene) -> None:
         for name in set(scene.objects(prefix)) - kept.keys():
             kept[name] = scene.s3.get(name)
             scene.s3.delete(name)
-        return "tiered" in report["damaged"]
+        # Only a scrub opens a gap. A merge may miss a segment first, which a node then replaces.
+        return "tiered" in report["damaged"] and not is_mended(report)
 
     cluster.quipu("cluster", "set", "scrub.interval.ms=1000")
     wait_for_status(cluster, "the scrub to miss tiered records", is_noticed)
