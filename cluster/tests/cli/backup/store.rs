@@ -181,3 +181,19 @@ fn a_deletion_and_an_erasure_say_that_the_backup_lacks_them() {
     assert!(said("erase people --key ada --yes").contains("the backup lacks this erasure"));
     assert!(said("topic rm people --yes").contains("the backup may lack"));
 }
+
+#[test]
+fn an_erasure_in_an_empty_partition_leaves_no_gap() {
+    let folder = tempfile::tempdir().unwrap();
+    let ((local, store), away) = (with_store(folder.path(), 1), folder.path().join("away"));
+    local.succeed(&["topic", "create", "people"], "");
+    local.succeed(&["backup", "now"], "");
+    fs::rename(&store, &away).unwrap();
+    // A node looks for entries to purge every 5 s.
+    let waited = local.fail(&words("erase people --key ada --yes --now --within 8"), "");
+    assert!(waited.contains("goes on"), "{waited}");
+    fs::rename(&away, &store).unwrap();
+    local.succeed(&["backup", "now"], "");
+    let status = local.succeed(&["backup", "status"], "");
+    assert!(!status.contains("gap:"), "{status}");
+}

@@ -229,7 +229,10 @@ impl Partition {
 
     /// Purges the entries before the log start if they are still there, as after a restart.
     pub(crate) async fn resume_purge(&self) {
-        if self.unpurged().is_some() {
+        // The first checkpoint of an empty partition is at the start as soon as it is made.
+        // Any other gets there only once the backup has its entries.
+        let awaits_backup = |index| self.view().stored_from == 0 && index >= self.purgeable_end();
+        if self.unpurged().is_some_and(|index| !awaits_backup(index)) {
             self.raft.snapshot().await;
             self.raft.purge().await;
         }
