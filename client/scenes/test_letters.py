@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import quipu
@@ -140,6 +141,23 @@ def test_an_event_that_is_erased_during_its_call_gets_no_letter(cluster):
     assert letters(cluster, topic) == [(2, "failed", 1)]
 
 
+def test_an_event_that_is_trimmed_during_its_attempts_gets_its_letter(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    append(cluster, topic, ada=[1, 2], bob=[3], eve=[4])
+
+    def trim_and_end():
+        until(lambda: cluster.send("GET", f"groups/{topic}/offsets").json().get("offsets"))
+        cluster.quipu("partition", "trim", topic, 0, "--before", "end", "--yes")
+        until(lambda: len(letters(cluster, topic)) == 2)
+        append(cluster, topic, bob=[5])
+
+    with ThreadPoolExecutor() as threads:
+        trimmed = threads.submit(trim_and_end)
+        client.process(topic, 3, [1], group=topic, attempts=2, backoff=8)
+        trimmed.result()
+    assert letters(cluster, topic) == [(1, "failed", 2), (2, "waiting", 0)]
+
+
 def test_a_long_or_binary_key_waits_behind_its_letter(cluster, connect):
     client, topic = connect(), cluster.topic(1)
     keys = b"\x01" * 200_000, b"\xfe"
@@ -162,6 +180,11 @@ def test_letters_show_no_event_of_a_topic_that_their_reader_may_not_read(secure)
     path = f"groups/{topic}/dead-letters"
     assert secure.send("GET", path, None, login).status == 403
     secure.quipu("acl", "add", "clerk", "read", f"topic:{topic}.dead-letters")
+    for denied in (path, f"topics/{topic}.dead-letters/events"):
+        detail = secure.send("GET", denied, None, login).json()["detail"]
+        assert f"may not read topic:{topic}, of whose events" in detail
+    # As in a topic of an earlier release.
+    secure.quipu("topic", "set", f"{topic}.dead-letters", "copies.of=")
     [letter] = secure.call("GET", path, None, login)["letters"]
     assert (letter["status"], letter["event"]) == ("failed", None)
     assert secure.send("POST", f"{path}/drop", {"all": True}, login).status == 403

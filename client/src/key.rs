@@ -112,8 +112,8 @@ impl Client {
     /// Reads one page of a key's records, in order. Requires a topic with `keys=indexed`.
     ///
     /// # Errors
-    /// [`ReadError::KeyGone`] if retention has deleted requested records; `KEYS_NOT_INDEXED` if the
-    /// topic does not index its keys.
+    /// [`ReadError::KeyGone`] if requested records were deleted or [erased](Self::erased_version);
+    /// `KEYS_NOT_INDEXED` if the topic does not index its keys.
     pub async fn read_key(
         &self,
         topic: &str,
@@ -134,7 +134,8 @@ impl Client {
         }
     }
 
-    /// Reads all records of one key after `options.after_version`, page by page.
+    /// Reads all records of one key after `options.after_version`, page by page. From version 0 it
+    /// reads an erased key as a new one: the records after the erasure, with their versions.
     ///
     /// # Errors
     /// As [`Client::read_key`].
@@ -144,7 +145,37 @@ impl Client {
         key: impl Into<Bytes>,
         mut options: ReadKeyOptions,
     ) -> Result<KeyPage, ReadError> {
-        let key = key.into();
+        let (key, is_from_start) = (key.into(), options.after_version == 0);
+        loop {
+            match self.read_pages(topic, &key, options.clone()).await {
+                Err(ReadError::KeyGone { version }) if is_from_start => {
+                    let erased = Box::pin(self.erased_version(topic, key.clone(), options.clone()));
+                    options.after_version = erased.await?;
+                    if options.after_version < version {
+                        return Err(ReadError::KeyGone { version });
+                    }
+                }
+                whole => return whole,
+            }
+        }
+    }
+
+    /// Returns the partition that a producer chooses for this key, using the topic's partitioner.
+    ///
+    /// # Errors
+    /// `UNKNOWN_TOPIC`, or a failure to reach the cluster.
+    pub async fn partition_of_key(&self, topic: &str, key: &[u8]) -> Result<u32, CallError> {
+        // This refreshes the topic's metadata if it is stale.
+        self.partition_count(topic).await?;
+        Ok(self.shared.topic_metadata(topic, self.shared.deadline()).await?.partition_of(key))
+    }
+
+    async fn read_pages(
+        &self,
+        topic: &str,
+        key: &Bytes,
+        mut options: ReadKeyOptions,
+    ) -> Result<KeyPage, ReadError> {
         let mut whole = self.read_key(topic, key.clone(), options.clone()).await?;
         while let Some(after_version) = whole.next_after() {
             options.after_version = after_version;
@@ -157,16 +188,6 @@ impl Client {
             whole.version = next.version;
         }
         Ok(whole)
-    }
-
-    /// Returns the partition that a producer chooses for this key, using the topic's partitioner.
-    ///
-    /// # Errors
-    /// `UNKNOWN_TOPIC`, or a failure to reach the cluster.
-    pub async fn partition_of_key(&self, topic: &str, key: &[u8]) -> Result<u32, CallError> {
-        // This refreshes the topic's metadata if it is stale.
-        self.partition_count(topic).await?;
-        Ok(self.shared.topic_metadata(topic, self.shared.deadline()).await?.partition_of(key))
     }
 
     async fn key_request(

@@ -177,13 +177,23 @@ def page_after(
 
 
 def load(self: Session, topic: str, key: Key, *, after: int = 0) -> Steps[KeyEvents]:
-    """Returns a key's events after the version `after`, and its version."""
+    """Returns a key's events after the version `after`, and its version.
+
+    Without `after`, an erased key has the events that follow its erasure.
+    """
     path, query = _resource(topic, key)
     events: list[Event] = []
+    start = after
     while True:
-        answer = yield from self._call(
-            "GET", f"{path}/events", query | {"after": after + len(events)}
-        )
+        try:
+            answer = yield from self._call(
+                "GET", f"{path}/events", query | {"after": start + len(events)}
+            )
+        except QuipuError as error:
+            if after or not error.problem.get("erased"):
+                raise
+            events, start = [], error.problem["version"]
+            continue
         events += map(event_of, answer["events"])
         if not answer["more"]:
             return KeyEvents(events, answer["version"])

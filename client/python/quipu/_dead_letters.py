@@ -62,9 +62,10 @@ class DeadLetters:
         self.held.update(found)
         return found
 
-    async def step(self, sequence: Sequence, offsets: list[int], position: int) -> Json:
+    async def step(self, sequence: Sequence, events: list[Json], position: int) -> Json:
+        offsets = [event["offset"] for event in events]
         query = {"offsets": offsets, "position": position, "in_order": self._in_order}
-        step = await self._call("step", **query, sequence=sequence._asdict())
+        step = await self._call_about(events, "step", **query, sequence=sequence._asdict())
         if not step["held"]:
             self.held.discard(sequence)
         return step
@@ -80,8 +81,18 @@ class DeadLetters:
         error = error[:ERROR_CHARACTERS_MAX].encode(errors="replace").decode()
         failure = {"attempts": attempts, "error": error}
         self.held.add(sequence_of(event))
-        letter = await self._call("result", **place_of(event), origin=origin, failure=failure)
+        result = place_of(event) | {"origin": origin, "failure": failure}
+        letter = await self._call_about([event], "result", **result)
         return letter["origin"] and str(letter["origin"])
+
+    async def _call_about(self, events: list[Json], name: str, **body: object) -> Json:
+        """The node reads the events itself, unless retention has deleted the first."""
+        try:
+            return await self._call(name, **body)
+        except QuipuError as error:
+            if error.code != "OFFSET_OUT_OF_RANGE" or not events:
+                raise
+            return await self._call(name, **body, event=events[0])
 
     async def _call(self, name: str, **body: object) -> Json:
         body["topic"] = {"name": self.topic.name, "id": self.topic.id or ""}

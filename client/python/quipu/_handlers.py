@@ -247,8 +247,8 @@ class Processor(Member[Session]):
             async with self._letter_calls:
                 if self._halted.is_set():
                     raise HaltedError
-                offsets = [event["offset"] for event in islice(queue, STEP_OFFSETS_MAX)]
-                step = await self._letters.step(sequence, offsets, progress.position)
+                events = list(islice(queue, STEP_OFFSETS_MAX))
+                step = await self._letters.step(sequence, events, progress.position)
         finished = [queue.popleft() for _ in range(step["stored"])]
         if step["action"] == "event":
             finished = [queue.popleft()]

@@ -8,7 +8,7 @@ from typing import Any, Generic, TypeVar
 
 from ._callbacks import refuse_unrun
 from ._calls import Key, append, describe_topic, load
-from ._errors import ConflictError, DuplicateIdError
+from ._errors import ConflictError, DuplicateIdError, QuipuError
 from ._session import Session, Steps, backoff
 from ._types import Event, NewEvent, Placed, State, cloud_event_of
 
@@ -27,7 +27,12 @@ class Aggregates(Generic[C, S]):
 
     def _load(self, key: Key, known: State[S] | None = None) -> Steps[State[S]]:
         known = known or State(deepcopy(self._initial), 0)
-        later = yield from load(self._client, self._topic, key, after=known.version)
+        try:
+            later = yield from load(self._client, self._topic, key, after=known.version)
+        except QuipuError as error:
+            if not error.problem.get("erased"):
+                raise
+            return (yield from self._load(key))
         state = known.state
         for event in later.events:
             state = self._evolve(state, event)

@@ -5,10 +5,12 @@ use quipu_proto::v1;
 
 use super::{Admin, AdminError, Idempotency, about_topic};
 use crate::calls::Target;
+use crate::error::{Code, ErrorCode};
 
 impl Admin {
     /// Erases all events that a key has so far, and returns once they are hidden. They leave the
-    /// nodes' files within `erase.within.ms`, or with `now` as soon as possible.
+    /// nodes' files within `erase.within.ms`, or with `now` as soon as possible. So do their copies
+    /// in dead letters, rules' states, rejected events and snapshots.
     ///
     /// # Errors
     /// An unknown outcome if a partition has no leader. The erasure then goes on by itself.
@@ -24,6 +26,40 @@ impl Admin {
             admin.erase(request.clone()).await
         });
         erased.await.map_err(|error| about_topic(topic, error))
+    }
+
+    /// Says that `topic` has copies of events of the `origins`, so that their erasures and
+    /// permissions apply to it. Returns `false` if the cluster is below feature level 10.
+    ///
+    /// # Errors
+    /// `PERMISSION_DENIED` without `read` on the origins and `write` on the topic. A new origin of
+    /// a topic that is not one of handlers or rules also needs `alter-configs`.
+    pub async fn declare_copies(&self, topic: &str, origins: &[&str]) -> Result<bool, AdminError> {
+        let origins = origins.iter().map(|origin| (*origin).to_owned()).collect();
+        let request = &v1::DeclareCopiesRequest { topic: topic.to_owned(), origins };
+        let declared = self.call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
+            admin.declare_copies(request.clone()).await
+        });
+        let declared = declared.await.map_err(|error| about_topic(topic, error));
+        Ok(if_supported(declared)?.is_some())
+    }
+
+    /// Lists the keys that were erased in these topics after the erasure `after_id`, for a program
+    /// that keeps events in memory. Returns `None` if the node does not know this call.
+    ///
+    /// # Errors
+    /// If no node answers, or an erasure waits for a partition without a leader.
+    pub async fn erased_keys(
+        &self,
+        topics: &[&str],
+        after_id: u64,
+    ) -> Result<Option<v1::ListErasedKeysResponse>, AdminError> {
+        let topics = topics.iter().map(|topic| (*topic).to_owned()).collect();
+        let request = &v1::ListErasedKeysRequest { topics, after_id };
+        let listed = self.call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
+            admin.list_erased_keys(request.clone()).await
+        });
+        if_supported(listed.await)
     }
 
     /// Returns the state of each node's scrubs, and of the erasures.
@@ -58,5 +94,12 @@ impl Admin {
             admin.prove(request.clone()).await
         });
         Ok(proved.await.map_err(|error| about_topic(&request.topic, error))?.json)
+    }
+}
+
+fn if_supported<T>(result: Result<T, AdminError>) -> Result<Option<T>, AdminError> {
+    match result {
+        Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => Ok(None),
+        result => result.map(Some),
     }
 }

@@ -13,7 +13,7 @@ use quipu_event::{Event, EventError};
 use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
-use crate::error::{AdminError, AppendError, ReadError};
+use crate::error::{AdminError, AppendError, Code, ErrorCode, ReadError};
 use crate::events::Parts;
 use crate::key::{KeyVersion, ReadKeyOptions, VersionedRecord};
 use crate::record::{AppendRecord, ConsumedRecord};
@@ -84,13 +84,16 @@ pub struct Snapshots {
 pub struct Loaded<A> {
     /// The state after applying the events.
     pub state: A,
-    /// Number of events applied.
+    /// Number of events applied, including the erased ones before them.
     pub version: u64,
     /// Version of the last snapshot that was read or stored for this aggregate; 0 if none.
     pub snapshot_version: u64,
     /// Set if the next event has an invalid time, and was left out by its record's timestamp.
     pub invalid_time_next: Option<EventError>,
     key: Bytes,
+    /// The version at which the state was empty, or one less than that of its snapshot. An erasure
+    /// of any later version has reached the state.
+    base_version: u64,
     /// The greatest time of the applied events.
     time_ms: i64,
     /// The partition and offset of the last applied event, if this load has read it.
@@ -178,27 +181,21 @@ impl<A: Aggregate> Repository<A> {
     }
 
     /// Loads the aggregate as of `at`: from its newest snapshot, unless that is later than `at`,
-    /// and then from the events that follow.
+    /// and then from the events that follow. An erased key begins anew, at its erased version.
     ///
     /// # Errors
     /// See [`RepositoryError`].
     pub async fn load(&self, key: impl Into<Bytes>, at: Moment) -> Done<Loaded<A>, A> {
-        let state = self.empty.clone();
-        let key = key.into();
-        let mut loaded = Loaded {
-            state,
-            version: 0,
-            snapshot_version: 0,
-            invalid_time_next: None,
-            key,
-            time_ms: i64::MIN,
-            position_last: None,
-        };
+        let mut loaded = self.empty_at(key.into(), 0);
         let Some(snapshots) = &self.snapshots else {
             return self.advance(&mut loaded, at, |_, _| {}).await.map(|()| loaded);
         };
         let snapshot_store = match Box::pin(self.snapshot_store(snapshots, &loaded.key)).await {
-            Err(RepositoryError::Read(error)) if error.retriable() => {
+            // Another program may have added snapshots of a topic that this one may not read.
+            Err(RepositoryError::Read(error))
+                if error.retriable()
+                    || error.code() == Code::Server(ErrorCode::PermissionDenied) =>
+            {
                 tracing::warn!(%error, "an aggregate is loaded without its snapshot");
                 None
             }
@@ -211,13 +208,19 @@ impl<A: Aggregate> Repository<A> {
         let newest_version = newest.as_ref().map_or(0, |snapshot| snapshot.version);
         let mut loaded = newest.filter(|snapshot| !snapshot.is_after(at)).unwrap_or(loaded);
         self.advance(&mut loaded, at, |_, _| {}).await?;
-        if loaded.version.saturating_sub(newest_version) >= snapshots.every.max(1) {
+        let stores = loaded.position_last.is_some()
+            && loaded.version.saturating_sub(newest_version) >= snapshots.every.max(1);
+        // A snapshot may have been stored while its events were erased.
+        if (stores || loaded.snapshot_version > 0) && self.skip_erased(&mut loaded, at).await? {
+            self.advance(&mut loaded, at, |_, _| {}).await?;
+        } else if stores {
             snapshot_store.store(&mut loaded).await;
         }
         Ok(loaded)
     }
 
-    /// Applies further events up to the moment `to`, and calls `applied` after each.
+    /// Applies further events up to the moment `to`, and calls `applied` after each. If the next
+    /// event is erased, the state is empty again.
     ///
     /// # Errors
     /// See [`RepositoryError`].
@@ -230,7 +233,10 @@ impl<A: Aggregate> Repository<A> {
         loaded.invalid_time_next = None;
         while to.includes(loaded.version + 1, loaded.time_ms) {
             let options = ReadKeyOptions { after_version: loaded.version, ..Default::default() };
-            let page = self.client.read_key(&self.topic, loaded.key.clone(), options).await?;
+            let page = match self.client.read_key(&self.topic, loaded.key.clone(), options).await {
+                Err(ReadError::KeyGone { .. }) if self.skip_erased(loaded, to).await? => continue,
+                page => page?,
+            };
             let parts =
                 if self.empty.reads_decoded_data() { Parts::All } else { Parts::Attributes };
             let records = page.records.iter().map(|versioned| &versioned.record).collect();
@@ -297,5 +303,33 @@ impl<A: Aggregate> Repository<A> {
             pause_ms = PAUSE_MS_MAX.min(2 * pause_ms);
             self.advance(&mut loaded, Moment::Now, |_, _| {}).await?;
         }
+    }
+
+    fn empty_at(&self, key: Bytes, version: u64) -> Loaded<A> {
+        Loaded {
+            state: self.empty.clone(),
+            version,
+            snapshot_version: 0,
+            invalid_time_next: None,
+            key,
+            base_version: version,
+            time_ms: i64::MIN,
+            position_last: None,
+        }
+    }
+
+    /// Empties the state if an erasure has reached it, and returns whether one has.
+    async fn skip_erased(&self, loaded: &mut Loaded<A>, to: Moment) -> Result<bool, ReadError> {
+        let options = ReadKeyOptions { after_version: loaded.base_version, ..Default::default() };
+        let version = self.client.erased_version(&self.topic, loaded.key.clone(), options);
+        let version = Box::pin(version).await?;
+        if version == 0 {
+            return Ok(false);
+        }
+        if !to.includes(version, i64::MIN) {
+            return Err(ReadError::KeyGone { version });
+        }
+        *loaded = self.empty_at(loaded.key.clone(), version);
+        Ok(true)
     }
 }

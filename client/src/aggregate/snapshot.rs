@@ -13,7 +13,7 @@ use super::{Aggregate, Done, Loaded, Repository, Snapshots};
 use crate::admin::Topic;
 use crate::append::AppendOptions;
 use crate::client::Client;
-use crate::error::{AppendError, ReadError};
+use crate::error::{AppendError, Code, ErrorCode, ReadError};
 use crate::key::ReadKeyOptions;
 use crate::lineage::Lineage;
 use crate::record::{AppendRecord, ConsumedRecord};
@@ -29,9 +29,11 @@ const TIME: &str = "snapshot-time-ms";
 pub(super) struct SnapshotStore<'a> {
     client: &'a Client,
     topic: &'a str,
+    /// The aggregate's event topic.
+    origin: &'a str,
     key: Bytes,
     last: Option<ConsumedRecord>,
-    /// Of the aggregate's event topic. `version` is the current version of its key there.
+    /// Of that topic. `version` is the current version of its key there.
     lineage: Lineage,
     version: u64,
     /// The text of that topic's [`Mapping`].
@@ -56,7 +58,16 @@ impl<A: Aggregate> Repository<A> {
         let last = last?;
         // Read the version AFTER the snapshot, which may have been stored a moment ago.
         let version = version_of(client, &self.topic, of).await?;
-        Ok(SnapshotStore { client, topic, key, last, lineage, version, mapping })
+        Ok(SnapshotStore {
+            client,
+            topic,
+            origin: &self.topic,
+            key,
+            last,
+            lineage,
+            version,
+            mapping,
+        })
     }
 }
 
@@ -79,6 +90,7 @@ impl SnapshotStore<'_> {
             snapshot_version: version,
             invalid_time_next: None,
             key: empty.key.clone(),
+            base_version: version.saturating_sub(1),
             time_ms,
             position_last: None,
         })
@@ -87,6 +99,14 @@ impl SnapshotStore<'_> {
     /// Stores a snapshot. A failure is only logged, because it merely slows the next load.
     pub(super) async fn store<A: Aggregate>(&self, loaded: &mut Loaded<A>) {
         let Some(value) = loaded.state.snapshot() else { return };
+        let admin = self.client.admin();
+        if let Err(error) = Box::pin(admin.declare_copies(self.topic, &[self.origin])).await {
+            tracing::warn!(topic = self.topic, %error, "erasures don't reach these snapshots");
+            // A program that may not declare them still needs its snapshots.
+            if error.code() != Code::Server(ErrorCode::PermissionDenied) {
+                return;
+            }
+        }
         let mut headers = vec![
             Header::new(TOPIC_ID, self.lineage.topic_id.clone()),
             Header::new(VERSION, loaded.version.to_string()),

@@ -137,6 +137,10 @@ pub(super) fn letter(stored: &ConsumedRecord) -> Option<DeadLetter> {
     })
 }
 
+pub(super) fn record_of_event(json: &str) -> Option<ConsumedRecord> {
+    serde_json::from_str::<Event>(json).ok()?.into_record()
+}
+
 impl Event {
     fn of(original: &ConsumedRecord, reader: &EventReader) -> Event {
         let record = original.in_binary_mode(&reader.event(original));

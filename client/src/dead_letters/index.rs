@@ -22,6 +22,10 @@ pub use super::known::{Backlog, Next, Sequence};
 
 /// A member goes on without a mark that takes longer, so that a full disk stops no handler.
 const MARK_WITHIN: Duration = Duration::from_secs(2);
+/// The same limit for the calls about erasures, which are made again later or are only a precaution.
+const CHECK_WITHIN: Duration = Duration::from_secs(2);
+/// An erasure leaves no tombstones, so an index with letters asks for erasures this often.
+const ERASURES_EVERY: Duration = Duration::from_secs(1);
 /// An index that has read nothing for so long reads the topic anew, because compaction may have
 /// removed tombstones that it has not seen.
 pub const STALE_AFTER: Duration = Duration::from_secs(300);
@@ -53,6 +57,8 @@ struct Reading {
     last_at: Option<Instant>,
     /// Gets the records while the topic is read anew, and then replaces what is known.
     anew: Option<Known>,
+    /// When it has asked for erasures, and the id of the last one.
+    erasures: Option<(Instant, u64)>,
 }
 
 /// What earlier owners have left in a partition.
@@ -88,8 +94,9 @@ impl Index {
     /// Reads all that was written before this call.
     pub async fn refresh(&self) -> Result<(), DeadLetterError> {
         let reading = &mut *self.state.reading.lock().await;
-        if reading.last_at.is_some_and(|at| at.elapsed() >= STALE_AFTER) {
-            *reading = Reading { anew: Some(Known::default()), ..Reading::default() };
+        let is_stale = reading.last_at.is_some_and(|at| at.elapsed() >= STALE_AFTER);
+        if self.has_new_erasures(&mut reading.erasures).await || is_stale {
+            (reading.next_offset, reading.anew) = (0, Some(Known::default()));
         }
         let mut end = u64::MAX;
         while reading.next_offset < end {
@@ -134,7 +141,12 @@ impl Index {
             let error = CallError::rejected_locally(ErrorCode::UnknownTopic, message);
             return Err(ReadError::from(CallError { retriable: true, ..error }).into());
         };
+        let is_new = !self.known().lineages.contains_key(topic);
         self.known().set_lineage(topic, Lineage::clone(&lineage));
+        if is_new {
+            // For the letters of earlier releases. Each new letter declares its topic itself.
+            drop(timeout(CHECK_WITHIN, self.topic.declare(topic)).await);
+        }
         Ok(())
     }
 
@@ -192,6 +204,29 @@ impl Index {
     ) -> Result<(), DeadLetterError> {
         let status = DeadLetterStatus::Failed;
         self.topic.put(&[DeadLetter { status, attempts, error, ..letter }]).await
+    }
+
+    /// Counts the first records of one sequence that were erased or compacted since they were read,
+    /// and so must not become letters. A record that can't be read counts as present.
+    pub(crate) async fn gone_count(&self, records: &[ConsumedRecord]) -> usize {
+        let Some(first) = records.first() else { return 0 };
+        let partition = TopicPartition::new(&first.topic, first.partition);
+        let (offsets, mut count) = (Vec::from_iter(records.iter().map(|it| it.offset)), 0);
+        let search = async {
+            // Nearly always the first record is there.
+            let mut end = 1;
+            while count < offsets.len()
+                && let Ok((found, done)) = self.records(&partition, &offsets[count..end]).await
+            {
+                if let Some(present) = found.first() {
+                    count = offsets.partition_point(|offset| *offset < present.offset);
+                    break;
+                }
+                (count, end) = (count + done, offsets.len());
+            }
+        };
+        drop(timeout(CHECK_WITHIN, Box::pin(search)).await);
+        count
     }
 
     /// Reads the letter with this origin; `None` if there is none.
@@ -338,6 +373,20 @@ impl Index {
         self.write_marks(vec![(MarkKey(partition.clone(), Some(offset)), count)]).await;
     }
 
+    /// Whether an erasure may have removed known letters since the last call.
+    async fn has_new_erasures(&self, last: &mut Option<(Instant, u64)>) -> bool {
+        let is_empty = self.known().by_origin.is_empty();
+        if last.is_some_and(|(at, _)| is_empty || at.elapsed() < ERASURES_EVERY) {
+            return false;
+        }
+        let (admin, after_id) = (self.topic.client.admin(), last.map_or(0, |(_, id)| id));
+        let topics = [self.topic.topic.as_str()];
+        let listed = timeout(CHECK_WITHIN, Box::pin(admin.erased_keys(&topics, after_id))).await;
+        let erased = listed.ok().and_then(Result::ok).flatten();
+        *last = Some((Instant::now(), erased.as_ref().map_or(after_id, |it| it.id_last)));
+        !is_empty && erased.is_some_and(|it| it.is_incomplete || !it.keys.is_empty())
+    }
+
     fn mark(&self, key: &MarkKey) -> Option<u64> {
         let known = self.known();
         known.marks.get(key, &known.lineages.get(&key.0.topic)?.topic_id)
@@ -363,4 +412,10 @@ impl Index {
 
 fn refused(code: ErrorCode, message: String) -> ReadError {
     ReadError::Call(CallError::rejected_locally(code, message))
+}
+
+/// Reads an event as the HTTP API shows it.
+#[must_use]
+pub fn record_of_event(json: &str) -> Option<ConsumedRecord> {
+    format::record_of_event(json)
 }

@@ -81,7 +81,7 @@ pub struct DeadLetterList {
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[non_exhaustive]
 pub enum DeadLetterError {
-    /// It can't be created.
+    /// It can't be created or configured.
     #[error(transparent)]
     Create(#[from] AdminError),
     /// Somebody has created it with several partitions.
@@ -179,6 +179,7 @@ impl DeadLetters {
             ("cleanup.policy", "compact"),
             ("max.batch.bytes", "33554432"),
             ("segment.ms", "600000"),
+            ("max.compaction.lag.ms", "86400000"),
         ];
         topic.configs = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         match admin.create_topic(topic).await {
@@ -206,8 +207,23 @@ impl DeadLetters {
 
     /// Writes letters of one topic.
     async fn put(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
+        let Some(first) = letters.first() else { return Ok(()) };
+        self.declare(&first.record.topic).await?;
         let reader = self.event_reader(letters).await?;
         self.write(letters.iter().map(|letter| format::record(letter, &reader)).collect()).await
+    }
+
+    /// Makes the erasures and permissions of a topic apply to its letters. Fails only if a repeat
+    /// may succeed, since a refusal must not stop a handler.
+    async fn declare(&self, origin: &str) -> Result<(), DeadLetterError> {
+        let admin = self.client.admin();
+        let declared = Box::pin(admin.declare_copies(&self.topic, &[origin])).await;
+        match declared.map_err(DeadLetterError::from) {
+            Err(error) if error.retriable() => return Err(error),
+            Err(error) => tracing::warn!(topic = self.topic, %error, "erasures don't reach it"),
+            Ok(_) => {}
+        }
+        Ok(())
     }
 
     /// Returns records and the next offset. Lowers `end` to the topic's end.

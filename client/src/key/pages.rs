@@ -1,4 +1,4 @@
-//! Reads a key backwards, and lists a partition's keys, page by page.
+//! Reads a key backwards and lists a partition's keys, page by page, and finds erased versions.
 
 use bytes::Bytes;
 use quipu_proto::v1::keys_client::KeysClient;
@@ -8,7 +8,7 @@ use super::{KeyVersion, ReadKeyOptions, VersionedRecord, gone_or, page};
 use crate::calls::Target;
 use crate::client::Client;
 use crate::connections::{Channel, Connection};
-use crate::error::{CallError, ReadError};
+use crate::error::{CallError, ErrorCode, ReadError};
 use crate::read::out_of_range_or;
 
 /// One page of [`Client::read_key_backward`].
@@ -58,6 +58,29 @@ impl Client {
         let mut page = page(&read, response.page.ok_or_else(CallError::wrong_response_kind)?)?;
         page.records.reverse();
         Ok(BackwardPage { records: page.records, version: page.version, next: response.next })
+    }
+
+    /// Returns a key's last erased version, after which its history begins anew. It is 0 unless
+    /// that is above `options.after_version`, and also if retention, a trim or compaction could
+    /// have removed that record.
+    ///
+    /// # Errors
+    /// `KEYS_NOT_INDEXED` if the topic does not index its keys.
+    pub async fn erased_version(
+        &self,
+        topic: &str,
+        key: impl Into<Bytes>,
+        options: ReadKeyOptions,
+    ) -> Result<u64, ReadError> {
+        let (target, request) = self.key_request(topic, key.into(), &options).await?;
+        let response = self.shared.call(&target, self.shared.call_policy(true), |connection| {
+            let request = request.clone();
+            async move { keys_client(connection).read_erased_version(request).await }
+        });
+        match response.await {
+            Err(error) if error.is(ErrorCode::NotSupported) => Ok(0),
+            response => Ok(response?.version),
+        }
     }
 
     /// Lists up to `max_keys` of a partition's keys that have a retained record, in the order of

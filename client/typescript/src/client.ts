@@ -13,6 +13,7 @@ import type {
   Page,
   State,
 } from "./events.js";
+import { erasedVersion } from "./errors.js";
 import { type Commit, consume, type ConsumeOptions, type Handler } from "./group.js";
 import { type ProcessOptions, Processor } from "./handlers.js";
 import { stringifyJson } from "./json.js";
@@ -192,16 +193,20 @@ export class Client {
     checkOptions("load", options, "after");
     const { after = 0 } = options;
     const [path, query] = keyResource(topic, key);
-    const events: Event<Data>[] = [];
+    let [events, start] = [[] as Event<Data>[], after];
     for (;;) {
-      const call = { query: { ...query, after: after + events.length } };
-      const page = await this.#transport.call<With<{ version: number; more: boolean }>>(
-        "GET",
-        `${path}/events`,
-        call,
-      );
-      events.push(...page.events.map(eventOf<Data>));
-      if (!page.more) return { events, version: page.version };
+      const call = { query: { ...query, after: start + events.length } };
+      try {
+        type Page = With<{ version: number; more: boolean }>;
+        const page = await this.#transport.call<Page>("GET", `${path}/events`, call);
+        events.push(...page.events.map(eventOf<Data>));
+        if (!page.more) return { events, version: page.version };
+      } catch (error) {
+        // Without `after`, an erased key has the events that follow its erasure.
+        const erased = erasedVersion(error);
+        if (after > 0 || erased === undefined) throw error;
+        [events, start] = [[], erased];
+      }
     }
   }
 

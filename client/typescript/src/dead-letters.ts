@@ -77,9 +77,10 @@ export class DeadLetters {
     return found;
   }
 
-  async step(sequence: string, offsets: number[], position: number): Promise<Step> {
-    const query = { offsets, position, in_order: this.inOrder };
-    const step = await this.#call<Step>("step", { ...query, sequence: partsOf(sequence) });
+  async step(sequence: string, events: EventJson[], position: number): Promise<Step> {
+    const offsets = events.map(({ offset }) => offset);
+    const query = { offsets, position, in_order: this.inOrder, sequence: partsOf(sequence) };
+    const step = await this.#callAbout<Step>(events[0], "step", query);
     if (!step.held) this.held.delete(sequence);
     return step;
   }
@@ -97,7 +98,18 @@ export class DeadLetters {
     const failure = { attempts, error: text.slice(0, 2_000).replace(/\p{Cs}/gu, "?") };
     this.held.add(sequenceOf(event));
     const result = { partition: event.partition, offset: event.offset, origin, failure };
-    return (await this.#call<{ origin: string | null }>("result", result)).origin;
+    return (await this.#callAbout<{ origin: string | null }>(event, "result", result)).origin;
+  }
+
+  /** The node reads the event itself, unless retention has deleted it. */
+  async #callAbout<T>(event: EventJson | undefined, name: string, fields: object): Promise<T> {
+    try {
+      return await this.#call(name, fields);
+    } catch (error) {
+      const isDeleted = error instanceof QuipuError && error.code === "OFFSET_OUT_OF_RANGE";
+      if (!isDeleted || !event) throw error;
+      return this.#call(name, { ...fields, event });
+    }
   }
 
   async #call<T>(name: string, fields: object): Promise<T> {

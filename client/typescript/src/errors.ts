@@ -8,6 +8,7 @@ export interface Problem {
   retriable: boolean;
   version?: number;
   key?: string;
+  erased?: boolean;
 }
 
 /** A call failed. The client has already retried where that could help. */
@@ -66,4 +67,9 @@ export function errorOf(problem: Problem): QuipuError {
   if (problem.status === 404) return new NotFoundError(problem);
   if (problem.status === 412) return new ConflictError(problem);
   return problem.retriable ? new UnavailableError(problem) : new QuipuError(problem);
+}
+
+/** The version up to which a key was erased, if that is why a read has failed. */
+export function erasedVersion(error: unknown): number | undefined {
+  return error instanceof QuipuError && error.problem.erased ? error.problem.version : undefined;
 }

@@ -255,9 +255,8 @@ export class Processor<Data> {
     if (letters.held.has(sequence)) {
       step = await this.#letterCalls.during(1, () => {
         this.#halt.signal.throwIfAborted();
-        const offsets = queue.slice(0, STEP_OFFSETS_MAX).map(({ offset }) => offset);
         const { position } = this.#progress.get(partsOf(sequence).partition)!;
-        return letters.step(sequence, offsets, position);
+        return letters.step(sequence, queue.slice(0, STEP_OFFSETS_MAX), position);
       });
     }
     const finished = step.action === "event" ? [queue.shift()!] : queue.splice(0, step.stored);

@@ -1,7 +1,7 @@
 // Loads an aggregate, decides, and appends if it is unchanged.
 
 import type { Client, Key } from "./client.js";
-import { ConflictError, DuplicateIdError } from "./errors.js";
+import { ConflictError, DuplicateIdError, erasedVersion } from "./errors.js";
 import { type Appended, type CloudEvent, cloudEventOf } from "./events.js";
 import type { Event, NewEvent, State } from "./events.js";
 import { backOff } from "./transport.js";
@@ -43,7 +43,10 @@ export class Repository<S, Data = unknown> {
         if (!(error instanceof ConflictError) || performance.now() >= deadline) throw error;
       }
       await backOff(attempt, 200);
-      loaded = await this.advance(key, loaded);
+      loaded = await this.advance(key, loaded).catch((error: unknown) => {
+        if (erasedVersion(error) === undefined) throw error;
+        return this.load(key);
+      });
     }
   }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use quipu_proto::v1;
 use tokio::time::{Instant, sleep};
 
 use crate::args::{EraseArgs, GlobalArgs};
@@ -19,18 +20,26 @@ pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Resul
     confirm::deletion("the key's events in topic", &args.topic, args.yes)?;
     let key = args.key.map(Into::into).or(args.key_base64).context("name a key")?;
     let admin = connect(global).await?.admin();
-    let mut erasure = admin.erase(&args.topic, key, args.now).await?;
-    let (id, bar, relatives) = (erasure.id, live::progress(None), erasure.relatives.clone());
-    if !relatives.is_empty() {
-        note(&format!(
-            "it also reaches these restored topics or their sources: {}",
-            relatives.join(", ")
-        ));
+    let begun = admin.erase(&args.topic, key, args.now).await?;
+    for (what, topics) in [
+        ("restored topics or their sources", &begun.relatives),
+        ("topics with copies", &begun.copies),
+    ] {
+        if !topics.is_empty() {
+            note(&format!("it also reaches these {what}: {}", topics.join(", ")));
+        }
     }
+    begun.unreached.iter().for_each(|place| note(&format!("not reached: {place}")));
+    let (id, bar, mut erasure) = (begun.id, live::progress(None), begun.clone());
     let (deadline, mut told_at) =
         (Instant::now() + Duration::from_secs(args.within), Instant::now());
     while args.now && erasure.done_ms.is_none() {
-        let missing = format!("erasure {id} goes on: {}", erasure.missing.join("; "));
+        let missing = format!(
+            "erasure {} of {} goes on: {}",
+            erasure.id,
+            erasure.topic,
+            erasure.missing.join("; ")
+        );
         ensure!(Instant::now() < deadline, "{missing}");
         if bar.is_hidden() && told_at.elapsed() > SILENT {
             note(&missing);
@@ -39,14 +48,13 @@ pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Resul
         bar.set_message(missing);
         sleep(POLL).await;
         let all = admin.integrity().await.with_context(|| format!("erasure {id} goes on"))?;
-        // Those of its relatives have the next ids.
-        let own = all.erasures.into_iter().skip_while(|it| it.id < id).take(relatives.len() + 1);
-        let own = Vec::from_iter(own);
-        let open = own.iter().find(|it| it.done_ms.is_none());
-        erasure = open.or(own.first().filter(|it| it.id == id)).cloned().unwrap_or(erasure);
+        let own = all.erasures.iter().filter(|it| it.id == id || begun.other_ids.contains(&it.id));
+        let open = own.clone().find(|it| it.done_ms.is_none());
+        erasure = open.or(own.clone().find(|it| it.id == id)).cloned().unwrap_or(erasure);
     }
     bar.finish_and_clear();
-    erasure.relatives = relatives;
+    let v1::Erasure { relatives, copies, unreached, other_ids, .. } = begun;
+    let erasure = v1::Erasure { relatives, copies, unreached, other_ids, ..erasure };
     if erasure.is_not_backed_up {
         note(
             "the backup lacks this erasure, so a restore would undo it; see `quipu backup status`",

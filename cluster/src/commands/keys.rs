@@ -64,8 +64,7 @@ pub(super) async fn read(
     };
     let filter = args.filter.as_deref().map(Filter::new).transpose()?;
     let mut reader = KeyReader { client, args, key, filter, printer, left_out };
-    let read =
-        if args.backward { reader.backward(options).await } else { reader.forward(options).await };
+    let read = reader.read(options).await;
     read.map_err(|error| match error.downcast_ref() {
         Some(&ReadError::KeyGone { version }) => error.context(format!(
             "use --after-version {version} to read the later records of key {key}, if it has any"
@@ -84,6 +83,26 @@ struct KeyReader<'a> {
 }
 
 impl KeyReader<'_> {
+    /// Reads an erased key as a new one, unless the user has named a version.
+    async fn read(&mut self, mut options: ReadKeyOptions) -> anyhow::Result<()> {
+        let read = match self.args.backward {
+            true => self.backward(options.clone()).await,
+            false => self.forward(options.clone()).await,
+        };
+        let gone = read.as_ref().err().and_then(anyhow::Error::downcast_ref);
+        let (Some(&ReadError::KeyGone { version }), 0) = (gone, options.after_version) else {
+            return read;
+        };
+        let erased =
+            self.client.erased_version(&self.args.topic, self.key.to_owned(), options.clone());
+        options.after_version = erased.await?;
+        if options.after_version < version {
+            return read;
+        }
+        note(&format!("key {:?} was erased up to version {}", self.key, options.after_version));
+        if self.args.backward { Ok(()) } else { self.forward(options).await }
+    }
+
     async fn forward(&mut self, mut options: ReadKeyOptions) -> anyhow::Result<()> {
         while !self.printer.is_done() {
             let key = self.key.to_owned();

@@ -47,6 +47,10 @@ pub(crate) struct Checkpoint {
     pub(crate) keys: usize,
     /// By topic id and partition. The rule's group has them too, but those can expire.
     pub(crate) offsets: BTreeMap<String, u64>,
+    /// The cluster's last erasure that the state has followed. Without it, the records of the state
+    /// may lack their originals.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) erasure_id: Option<u64>,
 }
 
 /// Where a task goes on in a partition.

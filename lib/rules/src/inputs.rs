@@ -140,6 +140,18 @@ impl Inputs {
         self.partitions[at].queue.pop();
     }
 
+    /// Has the next round fetch a partition's events again if one of them may be erased.
+    pub(crate) fn refetch(&mut self, may_be_erased: impl Fn(&str, &[u8]) -> bool) {
+        for it in &mut self.partitions {
+            if let Some(head) = it.queue.front()
+                && it.queue.keys().any(|key| may_be_erased(&it.topic, key))
+            {
+                it.next_offset = head.record().offset;
+                (it.queue, it.ended_in, self.has_fetched) = (Queue::default(), 0, true);
+            }
+        }
+    }
+
     /// Whether a partition has more than the last round could fetch.
     pub(crate) fn is_behind(&self) -> bool {
         self.partitions.iter().any(|it| it.ended_in < self.round)

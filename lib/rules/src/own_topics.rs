@@ -3,6 +3,7 @@
 //! A topic counts as the runners' if an earlier start has listed it in the flow, if it begins with
 //! a runner's record, or if it is empty and has the settings that a runner would give it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quipu_batch::names;
@@ -10,6 +11,7 @@ use quipu_client::{AdminError, Client, ConsumedRecord, FetchOptions, NewTopic, P
 use serde_json::Value as Json;
 
 use crate::checkpoint::{Checkpoint, Registration, Versioned};
+use crate::engine::originals::COPY_OF;
 use crate::error::RunError;
 use crate::flow;
 use crate::rule::Rules;
@@ -27,6 +29,8 @@ const LARGE: Setting = ("max.batch.bytes", "33554432");
 /// A runner that starts reads all that is not compacted yet, by Kafka's defaults up to 1 GiB.
 const SEGMENT_BYTES: Setting = ("segment.bytes", "67108864");
 const SEGMENT_MS: Setting = ("segment.ms", "600000");
+/// Removed states leave the topic even if they are few.
+const LAG_MS: Setting = ("max.compaction.lag.ms", "86400000");
 
 type Setting = (&'static str, &'static str);
 
@@ -71,6 +75,35 @@ pub(crate) async fn prepare(client: &Client, rules: &Rules) -> Result<(), RunErr
     Ok(())
 }
 
+/// Makes the erasures and permissions of the rules' inputs apply to their states and rejected
+/// events. Returns `false` if the cluster can't do that before its upgrade is finalized.
+pub(crate) async fn declare_copies(
+    client: &Client,
+    rules: &Rules,
+    report: &(dyn Fn(&str) + Sync),
+) -> Result<bool, RunError> {
+    let (state, mut holders) = (rules.state_topic(), BTreeMap::<&str, BTreeSet<&str>>::new());
+    for rule in rules.rules.iter().filter(|rule| !rule.outputs().is_empty()) {
+        let rejected = [rule.late_topic.as_str(), rule.error_topic.as_str()];
+        for holder in rejected.into_iter().chain(rule.has_state().then_some(state.as_str())) {
+            holders.entry(holder).or_default().extend(rule.from.iter().map(String::as_str));
+        }
+    }
+    for (holder, origins) in holders {
+        let (admin, origins) = (client.admin(), Vec::from_iter(origins));
+        match admin.declare_copies(holder, &origins).await.map_err(RunError::from) {
+            Ok(true) => {}
+            Ok(false) => return Ok(false),
+            Err(error) if error.may_pass() => return Err(error),
+            Err(error) => report(&format!(
+                "erasures don't reach topic {holder} until it has copies.of={}: {error}",
+                origins.join(",")
+            )),
+        }
+    }
+    Ok(true)
+}
+
 /// The topics that [`prepare`] has found to be the runners'.
 pub(crate) fn claimed(rules: &Rules) -> Vec<String> {
     let claimed = [Own::State, Own::Rejected].into_iter().filter(|own| own.is_claimed(rules));
@@ -94,7 +127,7 @@ impl Own {
     fn settings(self) -> &'static [Setting] {
         match self {
             Own::Tasks => &[COMPACTED, INDEXED, SEGMENT_BYTES, SEGMENT_MS],
-            Own::State => &[COMPACTED, LARGE, SEGMENT_BYTES, SEGMENT_MS],
+            Own::State => &[COMPACTED, LARGE, SEGMENT_BYTES, SEGMENT_MS, LAG_MS],
             Own::Rejected => &[LARGE],
         }
     }
@@ -165,7 +198,10 @@ impl Own {
                 let parts = Vec::from_iter(key.splitn(3, '/'));
                 let [rule, number, _] = parts[..] else { return false };
                 number.parse().is_ok_and(|number| slot(rule, number) == record.partition)
-                    && record.headers.iter().all(|header| header.name == DUE)
+                    && record
+                        .headers
+                        .iter()
+                        .all(|header| header.name == DUE || header.name == COPY_OF)
             }
             Own::Rejected => {
                 record.header("ce_rejected").is_some()

@@ -69,6 +69,12 @@ impl Queue {
         }
     }
 
+    /// The keys of all events that are not taken.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let rest = self.fetches.iter().map(|it| &it.records.borrow_dependent()[it.taken_count..]);
+        rest.flatten().filter_map(|record| record.key)
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.fetches.is_empty()
     }

@@ -55,6 +55,8 @@ pub(crate) struct Context {
     pub(crate) rules: Arc<Rules>,
     pub(crate) topics: Topics,
     pub(crate) options: RunOptions,
+    /// Whether the cluster knew `copies.of` at the start.
+    has_declared: bool,
     /// Has the topics described again before that is due.
     outdated: Arc<Notify>,
     clock: Clock,
@@ -128,6 +130,7 @@ async fn run_tasks(
 ) -> Result<Infallible, RunError> {
     let (mut running, outdated) = (Running::default(), context.outdated.clone());
     let mut describe = interval_at(Instant::now() + DESCRIBE_EVERY, DESCRIBE_EVERY);
+    let mut has_declared = context.has_declared;
     describe.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -140,12 +143,17 @@ async fn run_tasks(
             }
             () = outdated.notified() => describe.reset_immediately(),
             _ = describe.tick() => {
+                if !has_declared {
+                    let Context { client, rules, options, .. } = &*context;
+                    let declared = own_topics::declare_copies(client, rules, &*options.report);
+                    has_declared = matches!(timeout(DESCRIBE_WITHIN, declared).await, Ok(Ok(true)));
+                }
                 let described = Topics::describe(&context.client, &context.rules);
                 if let Ok(Ok(topics)) = timeout(DESCRIBE_WITHIN, described).await
                     && topics != context.topics
                 {
                     context = Arc::new(Context { topics, ..Context::clone(&context) });
-                    running = Running::default();
+                    (running, has_declared) = (Running::default(), false);
                     running.follow(&context, member);
                 }
             }
@@ -202,8 +210,13 @@ impl Context {
     async fn new(client: Client, rules: Arc<Rules>, options: RunOptions) -> Result<Self, RunError> {
         let clock = client.config().clock.clone().unwrap_or_else(Clock::system);
         let mut reported = String::new();
-        let (topics, started_ms) = loop {
-            match register(&client, &rules, &clock).await {
+        let ((topics, started_ms), has_declared) = loop {
+            let registered = async {
+                let registered = register(&client, &rules, &clock).await?;
+                let declared = own_topics::declare_copies(&client, &rules, &*options.report);
+                Ok::<_, RunError>((registered, declared.await?))
+            };
+            match registered.await {
                 Err(error) if error.may_pass() => {
                     let line = format!("{error}; trying again");
                     if line != reported {
@@ -216,7 +229,17 @@ impl Context {
             sleep(RESTART_PAUSE).await;
         };
         let (outdated, warned_at) = Default::default();
-        Ok(Context { client, rules, topics, options, outdated, clock, started_ms, warned_at })
+        Ok(Context {
+            client,
+            rules,
+            topics,
+            options,
+            has_declared,
+            outdated,
+            clock,
+            started_ms,
+            warned_at,
+        })
     }
 
     pub(crate) fn now_ms(&self) -> i64 {

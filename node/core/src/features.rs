@@ -158,6 +158,8 @@ impl FeatureLevel {
     pub const TRANSACTION_LIMITS: FeatureLevel = FeatureLevel(10);
     /// Leaders rename the header by which a record has expected a version.
     pub const RENAMED_CONDITIONS: FeatureLevel = FeatureLevel(10);
+    /// A topic may have `copies.of`, and an erasure finds a copy by the key of its original.
+    pub const COPIES: FeatureLevel = FeatureLevel(10);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -6,11 +6,13 @@
 //! - `setting`: the settings that have an effect; `stored`: their encoding;
 //! - `event_formats`: the settings that say how events are written; `latency`: the latency target;
 //! - `compaction`: the settings of compaction and proofs; `conditions`: the header of a condition;
+//! - `copies`: the topics of whose events it has copies;
 //! - `edits`: client requests, which may use all of [Kafka's settings](crate::settings).
 
 mod cleanup;
 mod compaction;
 mod conditions;
+mod copies;
 mod edits;
 mod event_formats;
 mod events;
@@ -21,6 +23,7 @@ mod stored;
 
 pub use self::cleanup::CleanupPolicy;
 pub use self::compaction::Compaction;
+pub use self::copies::COPIES_OF;
 pub use self::event_formats::event_format_setting;
 pub use self::events::EventSettings;
 pub use self::setting::Setting;
@@ -196,7 +199,8 @@ impl TopicConfig {
         let is_other =
             |(name, _): &(&str, &str)| Setting::ALL.iter().all(|setting| setting.name() != *name);
         let is_shown = |it: &(&str, &str)| {
-            ![compaction::COMPACTS, conditions::STORED, remote::RESTORED].contains(&it.0)
+            ![compaction::COMPACTS, compaction::COMPACTED, conditions::STORED, remote::RESTORED]
+                .contains(&it.0)
         };
         let others = self.overrides.iter().filter(is_other).filter(is_shown);
         let mut pairs: Vec<(&str, String)> = own.collect();
@@ -400,7 +404,7 @@ fn signed(value: u64) -> i64 {
 pub fn is_own_setting(name: &str) -> bool {
     Setting::from_name(name).is_ok()
         || event_format_setting(name).is_some()
-        || [latency::LATENCY_P99, compaction::PROOFS, conditions::HEADER].contains(&name)
+        || [latency::LATENCY_P99, compaction::PROOFS, conditions::HEADER, COPIES_OF].contains(&name)
 }
 
 fn known_names() -> String {
@@ -410,6 +414,7 @@ fn known_names() -> String {
         latency::LATENCY_P99,
         compaction::PROOFS,
         conditions::HEADER,
+        COPIES_OF,
     ]);
     Vec::from_iter(names.chain(paths)).join(", ")
 }
@@ -475,7 +480,7 @@ mod tests {
                     cleanup.policy, events, ids, ids.window.ms, partitioner, \
                     message.timestamp.type, message.timestamp.before.max.ms, \
                     message.timestamp.after.max.ms, ids.scope, latency.p99, proofs, \
-                    expected.version.header, event.id.path, \
+                    expected.version.header, copies.of, event.id.path, \
                     event.source.path, event.type.path, event.subject.path, event.time.path, \
                     event.correlation.path, event.cause.path, and Kafka's topic settings";
         assert_eq!(error, text);

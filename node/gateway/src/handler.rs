@@ -1,9 +1,10 @@
 //! Keeps the dead letters of a member that calls its handler itself. The member names events by
 //! their offsets, so a letter has the exact bytes of its record, and an erased record gets none.
+//! Only if retention has deleted the record does the member send its copy.
 
 use futures::FutureExt as _;
 use quipu_client::letter_index::{Backlog, Index, Next, Sequence};
-use quipu_client::{ConsumedRecord, DeadLetter, ErrorCode, TopicPartition};
+use quipu_client::{ConsumedRecord, DeadLetter, ErrorCode, ReadError, TopicPartition};
 
 use crate::error::Converted as _;
 use crate::session::{Session, Topic};
@@ -14,6 +15,8 @@ use node_service::error::ApiError;
 /// One request's view of a group's letters, for the topic that a member reads.
 pub struct Handler {
     pub index: Index,
+    /// The member's copy of the first event that the request names.
+    pub copy: Option<ConsumedRecord>,
     topic: Topic,
 }
 
@@ -59,7 +62,7 @@ impl Session {
             index => index?,
         };
         index.follow(topic, Some(topic_id)).boxed().await.converted()?;
-        Ok(Handler { index, topic: found })
+        Ok(Handler { index, copy: None, topic: found })
     }
 }
 
@@ -84,7 +87,7 @@ impl Handler {
         let (index, partition) = (&self.index, &sequence.topic_partition);
         Ok(match index.next(sequence, backlog) {
             Next::Record => {
-                let record = self.record(partition, offsets[0]).await?;
+                let record = self.records(partition, &offsets[..1]).await?.0.pop();
                 Step::Event(record.filter(|it| index.has(it)).map(|it| index.letter(it)))
             }
             Next::Letter(origin) => {
@@ -92,8 +95,7 @@ impl Handler {
                 letter.map_or(Step::Stored(0), Step::Letter)
             }
             Next::Store => {
-                let (records, count) =
-                    index.records(partition, offsets).boxed().await.converted()?;
+                let (records, count) = self.records(partition, offsets).await?;
                 index.store(&records).boxed().await.converted()?;
                 Step::Stored(count)
             }
@@ -112,7 +114,7 @@ impl Handler {
         let letter = match origin {
             Some(origin) => self.index.get(origin).boxed().await.converted()?,
             None => {
-                let record = self.record(&self.partition(partition)?, offset).await?;
+                let record = self.records(&self.partition(partition)?, &[offset]).await?.0.pop();
                 record.map(|record| self.index.letter(record))
             }
         };
@@ -122,8 +124,20 @@ impl Handler {
         Ok(Some(origin))
     }
 
-    /// `None` if it is compacted or erased.
-    async fn record(&self, of: &TopicPartition, offset: u64) -> ApiResult<Option<ConsumedRecord>> {
-        Ok(self.index.records(of, &[offset]).boxed().await.converted()?.0.pop())
+    /// As [`Index::records`].
+    async fn records(
+        &self,
+        of: &TopicPartition,
+        offsets: &[u64],
+    ) -> ApiResult<(Vec<ConsumedRecord>, usize)> {
+        match (self.index.records(of, offsets).boxed().await, &self.copy) {
+            (Err(ReadError::OffsetOutOfRange { log_start_offset, .. }), Some(copy))
+                if offsets[0] < log_start_offset =>
+            {
+                let (topic, partition, offset) = (of.topic.clone(), of.partition, offsets[0]);
+                Ok((vec![ConsumedRecord { topic, partition, offset, ..copy.clone() }], 1))
+            }
+            (read, _) => read.converted(),
+        }
     }
 }

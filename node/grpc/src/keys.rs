@@ -1,11 +1,11 @@
-//! The `Keys` service: reads a key backwards, and lists keys.
+//! The `Keys` service: reads a key backwards, lists keys, and finds a key's erased version.
 
 use quipu_proto::v1;
 use quipu_proto::v1::keys_server::Keys;
 use tonic::{Request, Response, Status};
 
 use super::login::context_of;
-use super::{convert, delivery};
+use super::{convert, delivery, status};
 use node_runtime::limits;
 use node_service::error::ApiError;
 use node_service::read::{self, Backward, KeyListCursor, ListKeys, ReadKey, RecordRef};
@@ -51,6 +51,15 @@ impl Keys for KeysService {
             v1::ListKeysResponse { keys: keys.collect(), next }
         });
         delivery::answer(&ctx, listed, memory)
+    }
+
+    async fn read_erased_version(
+        &self,
+        request: Request<v1::ReadKeyRequest>,
+    ) -> Result<Response<v1::ReadErasedVersionResponse>, Status> {
+        let ctx = context_of(&request);
+        let found = read::erased_version(&ctx, convert::read_key(request.into_inner())).await;
+        status::answer(found.map(|version| v1::ReadErasedVersionResponse { version }))
     }
 }
 

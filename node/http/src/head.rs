@@ -14,7 +14,7 @@ use crate::problem::{Problem, Reply};
 use node_runtime::limits;
 use node_service::error::ApiError;
 
-/// Has room for a key of 1 MiB whose bytes all need an escape in JSON.
+/// Has room for a key of 1 MiB whose bytes all need an escape in JSON, or for an event of 5 MiB.
 const HANDLER_BODY_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -25,6 +25,8 @@ pub(crate) enum CallKind<'a> {
     /// A call of a handler, which may name a key.
     Handler,
     Read,
+    /// Another method on the path of an append. It gets 405, whatever its conditions.
+    NotAllowed,
     Other,
 }
 
@@ -39,6 +41,9 @@ impl<'a> CallKind<'a> {
             (&Method::POST, ["append"]) => CallKind::AtomicAppend,
             (&Method::POST, ["groups", _, "handler", _]) => CallKind::Handler,
             (&Method::GET | &Method::HEAD, _) => CallKind::Read,
+            (_, ["topics", _, "events"] | ["topics", _, "keys", _, "events"]) => {
+                CallKind::NotAllowed
+            }
             _ => CallKind::Other,
         }
     }
@@ -64,6 +69,7 @@ impl<'a> CallKind<'a> {
             CallKind::AtomicAppend => (&[], "this call has `expected_version` instead"),
             // A cache gets the whole answer, since an erasure changes it without a new version.
             CallKind::Read => (&["If-None-Match"], "only an append can have a condition"),
+            CallKind::NotAllowed => return Ok(()),
             CallKind::Handler | CallKind::Other => (&[], "only an append can have a condition"),
         };
         let is_refused = |name: &&str| headers.contains_key(*name) && !accepted.contains(name);
@@ -117,6 +123,7 @@ mod tests {
             ("POST /v1/topics/t/events", [200, 200, 400, 400]),
             ("POST /v1/topics/t/keys/k/events", [200, 200, 400, 400]),
             ("GET /v1/topics/t/keys/k/events", [400, 200, 400, 400]),
+            ("TRACE /v1/topics/t/events", [200; 4]),
             ("POST /v1/append", [400; 4]),
             ("POST /v1/topics/t/erasures", [400; 4]),
             ("POST /v1/groups/events/commit", [400; 4]),

@@ -36,6 +36,9 @@ pub(crate) struct Problem {
     /// The key that has this version.
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<Box<str>>,
+    /// With 410: the key was erased up to `version`, and begins anew after it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    erased: Option<bool>,
 }
 
 impl Problem {
@@ -49,6 +52,12 @@ impl Problem {
 
     pub(crate) fn too_large(detail: String) -> Problem {
         ApiError::new(ErrorCode::BatchTooLarge, detail).into()
+    }
+
+    pub(crate) fn erased(version: u64) -> Problem {
+        let detail = format!("the key was erased up to version {version}; read after that version");
+        let problem = Problem::from(ApiError::new(ErrorCode::OffsetOutOfRange, detail));
+        Problem { version: Some(version), erased: Some(true), ..problem }
     }
 
     pub(crate) fn unsupported_media(detail: impl Into<String>) -> Problem {
@@ -85,6 +94,7 @@ impl<E: IntoApiError> From<E> for Problem {
                 Detail::KeyVersion { version, .. } => Some(version),
                 _ => None,
             },
+            erased: None,
             detail: error.message,
         }
     }

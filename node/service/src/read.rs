@@ -17,7 +17,8 @@ use node_core::ids::TopicId;
 use tokio::time::Instant;
 
 pub use self::keys::{
-    Backward, KeyList, KeyListCursor, KeyRead, ListKeys, ReadKey, RecordRef, list_keys, read_key,
+    Backward, KeyList, KeyListCursor, KeyRead, ListKeys, ReadKey, RecordRef, erased_version,
+    list_keys, read_key,
 };
 use super::error::ApiError;
 use super::names::TopicPartition;

@@ -81,7 +81,8 @@ where
                 (persist(|| index.get(&origin), is_halted).await?, true, Vec::new())
             }
             Step::Store(records) => {
-                persist(|| index.store(&records), is_halted).await?;
+                let present = &records[index.gone_count(&records).await..];
+                persist(|| index.store(present), is_halted).await?;
                 (None, false, records.iter().map(|record| record.offset).collect())
             }
         };
@@ -92,6 +93,7 @@ where
                     let handled = [letter];
                     persist(|| index.topic.remove(&handled), is_halted).await?;
                 }
+                Some(_) if self.is_gone(&letter, is_stored, is_halted).await? => {}
                 Some((failures, error)) => {
                     let attempts = letter.attempts.saturating_add(failures);
                     let origin = letter.origin();
@@ -104,6 +106,20 @@ where
         // The sequence's next job depends on what this one has written.
         persist(|| index.refresh(), is_halted).await?;
         Ok(finished)
+    }
+
+    /// Whether a record was erased during its attempts, or its letter erased or dropped.
+    async fn is_gone(
+        &self,
+        letter: &DeadLetter,
+        is_stored: bool,
+        is_halted: &watch::Receiver<bool>,
+    ) -> Result<bool, Interruption> {
+        if !is_stored {
+            return Ok(self.index.gone_count(std::slice::from_ref(&letter.record)).await > 0);
+        }
+        let origin = letter.origin();
+        Ok(persist(|| self.index.get(&origin), is_halted).await?.is_none())
     }
 
     /// Returns the count of failures and the last error, unless the handler has succeeded.

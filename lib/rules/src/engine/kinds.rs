@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
+use super::originals::{self, pack, unpack};
 use super::output::{Cause, Draft, Input, json_bytes, own_key, value_of};
 use super::store::{Entry, NEVER};
 use super::{Engine, Rejection, decide, state_key};
@@ -187,6 +188,11 @@ impl Engine {
     ) -> Step {
         let Keyed { rule, input, key, time_ms } = it;
         let mut found: BTreeMap<String, (i64, Json)> = self.get(key).unwrap_or_default();
+        // A state has one original for each of its parts, in their order.
+        let packed = self.store.get(key).map(|it| it.originals.into_owned()).unwrap_or_default();
+        let mut by_part = BTreeMap::from_iter(found.keys().cloned().zip(unpack(&packed)));
+        let original = originals::of_input(rule, input);
+        by_part.insert(name.to_owned(), &original);
         let count = found.len();
         found.retain(|_, (found_ms, _)| (time_ms - *found_ms).abs() <= within_ms);
         let has_expired = found.len() < count;
@@ -200,7 +206,9 @@ impl Engine {
             self.store.set(key, None);
         } else {
             let last_ms = found.values().map(|(found_ms, _)| *found_ms).max().unwrap_or(time_ms);
-            self.put(key, last_ms + within_ms + rule.lateness_ms + 1, &found)?;
+            let state = entry(last_ms + within_ms + rule.lateness_ms + 1, &found)?;
+            let originals = found.keys().map(|name| by_part.get(name).copied().unwrap_or_default());
+            self.store.set(key, Some(Entry { originals: pack(originals).into(), ..state }));
         }
         self.progress.counts.expired += u64::from(has_expired);
         Ok(())
@@ -235,7 +243,8 @@ impl Engine {
             }
             _ => {}
         }
-        self.store.set(key, Some(open));
+        let originals = pack([&originals::of_input(rule, input)[..]]).into();
+        self.store.set(key, Some(Entry { originals, ..open }));
         Ok(())
     }
 
@@ -316,7 +325,7 @@ fn entry(due_ms: i64, value: &impl Serialize) -> Result<Entry<'static>, String> 
     if value.len() > STATE_BYTES_MAX {
         return Err("the state of its key would have more than 1 MiB".to_owned());
     }
-    Ok(Entry { due_ms, value: value.into() })
+    Ok(Entry { due_ms, value: value.into(), originals: Vec::new().into() })
 }
 
 fn raw(value: &Json) -> Box<RawValue> {

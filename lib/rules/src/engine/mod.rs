@@ -5,8 +5,10 @@
 //!
 //! `kinds` has what each kind of rule does with its state, which is in `store`. `output` builds
 //! the events that they emit, and `refused` diverts one that its topic does not take.
+//! `originals` says which erasures reach a state.
 
 mod kinds;
+pub(crate) mod originals;
 pub(crate) mod output;
 mod refused;
 pub(crate) mod store;
@@ -201,8 +203,10 @@ impl Engine {
         *count += 1;
         draft.set("ce_rejected", reason);
         let mut record = draft.finish(&self.rule, None, id, topic);
+        let is_too_large = size_bytes(&record) > self.limits.record_bytes_max;
+        self.name_original(&mut record, is_too_large);
         // The origin and the reason must arrive, whatever the event's size.
-        if size_bytes(&record) > self.limits.record_bytes_max {
+        if is_too_large {
             (record.key, record.value) = (None, Some("null".into()));
             record.headers.retain(|it| it.value.as_ref().is_some_and(|value| value.len() <= 600));
         }

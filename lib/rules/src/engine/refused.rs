@@ -36,6 +36,7 @@ impl Engine {
             record.topic.clone_from(&rule.error_topic);
             record.headers.retain(|header| header.name != REJECTED);
             record.headers.push(Header::new(REJECTED, reason.clone()));
+            self.name_original(record, false);
             record.key = record.key.take().or_else(|| header(record, names::ID));
             let counts = &mut self.progress.counts;
             counts.emitted = counts.emitted.saturating_sub(1);
@@ -64,7 +65,7 @@ impl Engine {
     }
 }
 
-fn header(record: &ProduceRecord, name: &str) -> Option<Bytes> {
+pub(super) fn header(record: &ProduceRecord, name: &str) -> Option<Bytes> {
     record.headers.iter().rfind(|header| header.name == name)?.value.clone()
 }
 

@@ -2,7 +2,7 @@
 //! since the last commit. Values are the JSON that the state topic has, which keeps them small.
 //!
 //! Each key has one allocation, in a slot; the indexes have only slot numbers. So a key takes about
-//! 80 bytes beside its own and its value's.
+//! 90 bytes beside its own and its value's.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -32,14 +32,21 @@ pub(crate) struct Store {
 pub(crate) struct Entry<'a> {
     pub(crate) due_ms: i64,
     pub(crate) value: Cow<'a, [u8]>,
+    /// The [packed](super::originals::pack) events whose data it has, if its key does not tell.
+    pub(crate) originals: Cow<'a, [u8]>,
 }
 
+#[derive(Default)]
 struct Slot {
-    key_and_value: Box<[u8]>,
+    /// The key, the value and the originals.
+    bytes: Box<[u8]>,
     key_bytes: u32,
+    value_bytes: u32,
     due_ms: i64,
     is_removed: bool,
     is_changed: bool,
+    /// The committed entry has other originals, so it would return when this one is erased.
+    needs_tombstone: bool,
 }
 
 impl Store {
@@ -51,11 +58,30 @@ impl Store {
         self.slots.len() - self.removed_count
     }
 
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (&[u8], Entry<'_>)> {
+        self.slots.iter().filter_map(|(_, slot)| Some((slot.key(), slot.entry()?)))
+    }
+
+    /// Has the next commit write an entry again, after a tombstone for its earlier records.
+    pub(crate) fn touch(&mut self, key: &[u8]) {
+        let Some(Entry { due_ms, value, originals }) = self.get(key) else { return };
+        let (value, originals) = (value.into_owned().into(), originals.into_owned().into());
+        self.set(key, Some(Entry { due_ms, value, originals }));
+        let at = self.find(key).expect("it was just set");
+        self.slots[at as usize].needs_tombstone = true;
+    }
+
     /// Sets or removes an entry, as a change to commit.
     pub(crate) fn set(&mut self, key: &[u8], entry: Option<Entry<'_>>) {
+        let originals = entry.as_ref().map(|it| &*it.originals).filter(|it| !it.is_empty());
+        let is_of_others = originals.is_some_and(|originals| {
+            let old = self.find(key).map(|at| self.slots[at as usize].entry());
+            old.is_some_and(|old| old.is_none_or(|old| old.originals != originals))
+        });
         let (at, old_bytes) = self.write(key, entry);
         let slot = &mut self.slots[at as usize];
-        let bytes = slot.key_and_value.len();
+        slot.needs_tombstone |= is_of_others;
+        let bytes = slot.bytes.len();
         if std::mem::replace(&mut slot.is_changed, true) {
             self.changed_bytes += bytes.saturating_sub(old_bytes);
         } else {
@@ -88,6 +114,9 @@ impl Store {
         self.changed_bytes = 0;
         for at in std::mem::take(&mut self.changed) {
             let slot = &self.slots[at as usize];
+            if slot.needs_tombstone && !slot.is_removed {
+                visit(slot.key(), None);
+            }
             visit(slot.key(), slot.entry());
             self.settle(at);
         }
@@ -109,15 +138,16 @@ impl Store {
         self.removed_count += usize::from(entry.is_none());
         self.removed_count -= usize::from(slot.is_removed);
         (slot.due_ms, slot.is_removed) = (due_ms, entry.is_none());
-        let old = std::mem::replace(&mut slot.key_and_value, [key, value].concat().into());
+        slot.value_bytes = value.len().try_into().expect("it fits into a record");
+        let originals = entry.as_ref().map_or(&[][..], |it| &it.originals);
+        let old = std::mem::replace(&mut slot.bytes, [key, value, originals].concat().into());
         (at, old.len())
     }
 
     /// Adds the slot of a removed entry, which has no bytes yet.
     fn insert(&mut self, key: &[u8]) -> u32 {
         let key_bytes = key.len().try_into().expect("it was in a record");
-        let (key_and_value, due_ms) = (Box::default(), NEVER);
-        let slot = Slot { key_and_value, key_bytes, due_ms, is_removed: true, is_changed: false };
+        let slot = Slot { key_bytes, due_ms: NEVER, is_removed: true, ..Slot::default() };
         let at = self.slots.insert(slot).try_into().expect("the memory ends before the numbers");
         self.by_key.insert_unique(xxh3_64(key), at, |it| xxh3_64(self.slots[*it as usize].key()));
         self.removed_count += 1;
@@ -127,7 +157,7 @@ impl Store {
     /// Marks a slot as committed, which frees it if its entry is removed.
     fn settle(&mut self, at: u32) {
         let slot = &mut self.slots[at as usize];
-        slot.is_changed = false;
+        (slot.is_changed, slot.needs_tombstone) = (false, false);
         if slot.is_removed
             && let Ok(indexed) = self.by_key.find_entry(xxh3_64(slot.key()), |it| *it == at)
         {
@@ -140,12 +170,14 @@ impl Store {
 
 impl Slot {
     fn key(&self) -> &[u8] {
-        &self.key_and_value[..self.key_bytes as usize]
+        &self.bytes[..self.key_bytes as usize]
     }
 
     fn entry(&self) -> Option<Entry<'_>> {
-        let value = self.key_and_value[self.key_bytes as usize..].into();
-        (!self.is_removed).then_some(Entry { due_ms: self.due_ms, value })
+        let rest = &self.bytes[self.key_bytes as usize..];
+        let (value, originals) = rest.split_at(self.value_bytes as usize);
+        let (value, originals) = (value.into(), originals.into());
+        (!self.is_removed).then_some(Entry { due_ms: self.due_ms, value, originals })
     }
 }
 
@@ -154,6 +186,27 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+
+    #[test]
+    fn an_entry_with_other_originals_follows_a_tombstone() {
+        let mut store = Store::default();
+        let mut commit = |originals: &[&'static [u8]], touches| {
+            for originals in originals {
+                let (value, originals) = (Vec::new().into(), (*originals).into());
+                store.set(b"k", Some(Entry { due_ms: NEVER, value, originals }));
+            }
+            if touches {
+                store.touch(b"k");
+            }
+            let mut written = Vec::new();
+            store.take_changes(|_, entry| written.push(entry.is_some()));
+            written
+        };
+        assert_eq!(commit(&[b"bob"], false), [true]);
+        assert_eq!(commit(&[b"bob"], false), [true]);
+        assert_eq!(commit(&[b"ada", b"ada"], false), [false, true]);
+        assert_eq!(commit(&[], true), [false, true]);
+    }
 
     #[test]
     fn it_and_its_committed_changes_agree_with_a_map() {
@@ -178,7 +231,8 @@ mod tests {
                     model.remove(&key);
                 }
                 _ => {
-                    store.set(&key, Some(Entry { due_ms, value: value.clone().into() }));
+                    let originals = vec![2; usize::from(due % 3)].into();
+                    store.set(&key, Some(Entry { due_ms, value: value.clone().into(), originals }));
                     model.insert(key.clone(), (due_ms, value));
                 }
             }

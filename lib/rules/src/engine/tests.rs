@@ -49,7 +49,14 @@ fn play(rule: &str, events: &[&str]) -> Vec<String> {
         });
         engine = new(engine.progress);
         for (key, entry) in stored.clone() {
-            engine.store.restore(&key, entry.map(|(due_ms, value)| store::Entry { due_ms, value }));
+            engine.store.restore(
+                &key,
+                entry.map(|(due_ms, value)| store::Entry {
+                    due_ms,
+                    value,
+                    originals: Vec::new().into(),
+                }),
+            );
         }
     }
     while engine.fire_next(i64::MAX - 1) {}

@@ -3,6 +3,9 @@
 
 use std::collections::BTreeMap;
 
+use quipu_batch::{OffsetRecord, RecordView};
+
+use super::originals;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::TopicId;
 
@@ -32,16 +35,28 @@ impl KeyDigest {
 }
 
 impl ErasedKeys {
-    /// The key's records below this offset are erased.
+    /// All records of the key below this offset are erased.
     #[must_use]
     pub fn end_of(&self, key: Option<&[u8]>) -> u64 {
-        let known = self.topic.filter(|_| !self.keys.is_empty()).zip(key);
-        let found = known.and_then(|(topic, key)| self.keys.get(&KeyDigest::of(topic, key)));
-        let inherited = self
-            .inherited
-            .iter()
-            .filter_map(|(topic, ends)| ends.get(&KeyDigest::of(*topic, key?)));
-        inherited.chain(found.map(|(_, end)| end)).max().map_or(0, |end| *end)
+        let Some(key) = key.filter(|_| !self.is_empty()) else { return 0 };
+        let as_copy = originals::of_key(key).map_or(0, |key| self.exact_end_of(&key));
+        self.exact_end_of(key).max(as_copy)
+    }
+
+    /// Whether a record is erased: by its key, or as a copy of an erased event.
+    #[must_use]
+    pub fn hides(&self, record: &RecordView<'_>) -> bool {
+        let is_erased = |key: &Vec<u8>| record.offset < self.exact_end_of(key);
+        record.offset < self.end_of(record.key)
+            || (!self.is_empty() && originals::of_content(record).iter().any(is_erased))
+    }
+
+    /// As [`hides`](Self::hides).
+    #[must_use]
+    pub fn hides_decoded(&self, OffsetRecord { offset, record }: &OffsetRecord) -> bool {
+        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let headers = record.headers[..].into();
+        self.hides(&RecordView { offset: *offset, key, value, headers, ..RecordView::default() })
     }
 
     /// [`end_of`](Self::end_of) for each key.
@@ -53,6 +68,18 @@ impl ErasedKeys {
     #[must_use]
     pub fn has_inherited(&self) -> bool {
         !self.inherited.is_empty()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.keys.is_empty() && self.inherited.is_empty()
+    }
+
+    fn exact_end_of(&self, key: &[u8]) -> u64 {
+        let known = self.topic.filter(|_| !self.keys.is_empty());
+        let found = known.and_then(|topic| self.keys.get(&KeyDigest::of(topic, key)));
+        let inherited =
+            self.inherited.iter().filter_map(|(topic, ends)| ends.get(&KeyDigest::of(*topic, key)));
+        inherited.chain(found.map(|(_, end)| end)).max().map_or(0, |end| *end)
     }
 
     /// Keeps hiding the keys, for a topic with another id in which erasures count from 1.

@@ -15,6 +15,7 @@
 //! - `on_disk`, `page`: keys and ids outside memory, and their transfer to a new replica;
 //! - `checkpoint_list`, `retention`: checkpoints, and which prefix may be deleted;
 //! - `sealed`, `erased_keys`: records that have moved into blocks, and those to be erased;
+//!   `originals`: the events that a record is a copy of;
 //! - `persist`: the encoding of the state.
 
 mod back_pointer;
@@ -29,6 +30,7 @@ mod index_record;
 mod intents;
 mod keys;
 mod on_disk;
+mod originals;
 mod outcome;
 mod page;
 mod persist;
@@ -58,6 +60,7 @@ pub use self::keys::{
     BatchKeys, ExpectedVersion, KeyHash, KeyHead, KeyTable, RecordCondition, SKIP_POINT_VERSIONS,
 };
 pub use self::on_disk::{DiskTables, IdGenerations, Loaded, SeenId};
+pub use self::originals::key_of_copies;
 pub use self::outcome::{Applied, BatchOutcome, Checkpoint, CheckpointSummary, LogStartMoved};
 pub use self::page::{PageCursor, PagePosition, SnapshotPage};
 pub use self::persist::{

@@ -10,6 +10,8 @@ pub(super) const PROOFS: &str = "proofs";
 /// Marks a policy with `compact` that was set when it removed records. Earlier feature levels kept
 /// them all, and an upgrade must not delete what a user may rely on. Clients never see it.
 pub(super) const COMPACTS: &str = "cleanup.compacts";
+/// Marks a topic that no longer compacts. Clients never see it.
+pub(super) const COMPACTED: &str = "cleanup.compacted";
 
 /// When a topic is compacted. Times are those of entries, not the producers' timestamps.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -28,6 +30,15 @@ impl TopicConfig {
     #[must_use]
     pub fn compacts(&self) -> bool {
         self.cleanup.is_compact() && self.overrides.get(COMPACTS).is_some()
+    }
+
+    /// Whether anything but the erasure of a key can have removed its records from the middle of
+    /// the log: compaction, or the erasure of an original.
+    #[must_use]
+    pub fn may_remove_others(&self) -> bool {
+        [COMPACTS, COMPACTED, super::COPIES_OF]
+            .iter()
+            .any(|name| self.overrides.get(name).is_some())
     }
 
     /// `None` unless the topic [compacts](Self::compacts).
@@ -54,6 +65,10 @@ impl TopicConfig {
     pub fn confirm_cleanup(&mut self, edits: Option<&[Edit]>, level: FeatureLevel) {
         let is_policy = |edit: &Edit| edit.name == Setting::CleanupPolicy.name();
         if level >= FeatureLevel::BLOCKS && edits.is_none_or(|edits| edits.iter().any(is_policy)) {
+            let ends = self.overrides.get(COMPACTS).is_some() && !self.cleanup.is_compact();
+            if ends && level >= FeatureLevel::COPIES {
+                self.overrides.set(COMPACTED, Some(String::new()));
+            }
             self.overrides.set(COMPACTS, self.cleanup.is_compact().then(String::new));
         }
     }
@@ -80,5 +95,22 @@ impl TopicConfig {
 
     pub(super) fn parsed<T: FromStr>(&self, name: &str, cluster: &Settings) -> Option<T> {
         self.kafka_value(Definition::of_topic(name)?, cluster).0.parse().ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_topic_remembers_that_it_was_compacted() {
+        let mut config = TopicConfig::default();
+        for (policy, expected) in [("delete", false), ("compact", true), ("delete", true)] {
+            let edits = [Edit::parse("cleanup.policy", policy)];
+            config = config.edited(&edits, &Settings::default()).unwrap();
+            config.confirm_cleanup(Some(&edits), FeatureLevel::COPIES);
+            assert_eq!(config.may_remove_others(), expected, "{policy}");
+        }
+        assert!(config.pairs().iter().all(|(name, _)| *name != COMPACTED));
     }
 }

@@ -75,6 +75,8 @@ impl TopicConfig {
                 self.edit_proofs(edit)?;
             } else if edit.name == super::conditions::HEADER {
                 self.edit_conditions(edit)?;
+            } else if edit.name == super::COPIES_OF {
+                self.edit_copies(edit)?;
             } else {
                 self.edit_own(Setting::from_name(&edit.name)?, edit, cluster)?;
             }

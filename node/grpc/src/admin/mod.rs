@@ -117,6 +117,23 @@ impl Admin for AdminService {
         answer(integrity::erase(&context_of(&request), request.get_ref()).await)
     }
 
+    async fn declare_copies(
+        &self,
+        request: Request<v1::DeclareCopiesRequest>,
+    ) -> Result<Response<v1::DeclareCopiesResponse>, Status> {
+        let ctx = context_of(&request);
+        answer(ctx.unless_stopped(integrity::declare_copies(&ctx, request.get_ref()).boxed()).await)
+    }
+
+    async fn list_erased_keys(
+        &self,
+        request: Request<v1::ListErasedKeysRequest>,
+    ) -> Result<Response<v1::ListErasedKeysResponse>, Status> {
+        let ctx = context_of(&request);
+        let listed = integrity::list_erased_keys(&ctx, request.get_ref()).boxed();
+        answer(ctx.unless_stopped(listed).await)
+    }
+
     async fn describe_backup(
         &self,
         request: Request<v1::DescribeBackupRequest>,

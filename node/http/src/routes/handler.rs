@@ -8,9 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::FutureExt as _;
 use node_gateway::{Handler, Step};
-use quipu_client::letter_index::{Backlog, Begun, Sequence};
-use quipu_client::{DeadLetter, TopicPartition};
+use quipu_client::letter_index::{Backlog, Begun, Sequence, record_of_event};
+use quipu_client::{ConsumedRecord, DeadLetter, TopicPartition};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use super::Caller;
@@ -112,6 +113,9 @@ pub(super) struct StepQuery {
     /// The next offset that the member reads in the partition.
     position: u64,
     in_order: bool,
+    /// The first event as it was read. Send it after OFFSET_OUT_OF_RANGE, when retention has deleted it.
+    #[schema(value_type = Option<Object>)]
+    event: Option<Box<RawValue>>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -146,6 +150,9 @@ pub(super) struct HandlerResult {
     origin: Option<String>,
     /// Without it the event is handled, and its letter is removed.
     failure: Option<HandlerFailure>,
+    /// The event as it was read. Send it after OFFSET_OUT_OF_RANGE, when retention has deleted it.
+    #[schema(value_type = Option<Object>)]
+    event: Option<Box<RawValue>>,
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -257,13 +264,14 @@ pub(super) async fn list_sequences(
 pub(super) async fn next_step(
     session: Caller,
     Path(path): Path<GroupPath>,
-    Json(StepQuery { topic, sequence, offsets, position, in_order }): Json<StepQuery>,
+    Json(StepQuery { topic, sequence, offsets, position, in_order, event }): Json<StepQuery>,
 ) -> Reply<Json<HandlerStep>> {
     let most = limits::PAGE_ITEMS_MAX;
     if offsets.len() > most as usize || !offsets.is_sorted_by(|one, next| one < next) {
         return Err(Problem::invalid(format!("offsets: must ascend, and be at most {most}")));
     }
-    let handler = topic.handler(&session, &path).await?;
+    let mut handler = topic.handler(&session, &path).await?;
+    handler.copy = copy_of(event.as_deref())?;
     let (index, sequence) = (&handler.index, sequence.of(&handler)?);
     let backlog =
         Backlog { first: offsets.first().copied(), count: offsets.len(), position, in_order };
@@ -295,7 +303,8 @@ pub(super) async fn report_result(
     Path(path): Path<GroupPath>,
     Json(result): Json<HandlerResult>,
 ) -> Reply<Json<FailedLetter>> {
-    let handler = result.topic.handler(&session, &path).await?;
+    let mut handler = result.topic.handler(&session, &path).await?;
+    handler.copy = copy_of(result.event.as_deref())?;
     let origin = match (result.failure, result.origin) {
         (Some(HandlerFailure { attempts, error }), origin) => {
             let place = (result.partition, result.offset);
@@ -323,6 +332,11 @@ impl EventSequence {
         let key = decoded.or(self.key.map(String::into_bytes));
         Ok(Sequence::new(handler.partition(self.partition)?, key.as_deref(), self.offset))
     }
+}
+
+fn copy_of(event: Option<&RawValue>) -> Reply<Option<ConsumedRecord>> {
+    let invalid = || Problem::invalid("event: is not an event as the API returns it");
+    event.map(|json| record_of_event(json.get()).ok_or_else(invalid)).transpose()
 }
 
 /// Sorts them by partition.

@@ -1,7 +1,7 @@
 //! Lists a topic's keys, and reads the events of one. `state` folds them.
 
 use futures::FutureExt as _;
-use quipu_client::ReadKeyOptions;
+use quipu_client::{ReadError, ReadKeyOptions};
 use quipu_proto::v1::KeyListCursor;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -69,7 +69,15 @@ pub(super) async fn read_key(
     let (key, limit) = (path.key(query.key_base64.as_deref())?, extract::limit(query.limit)?);
     let after_version = query.after.unwrap_or(0);
     let options = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
-    let mut page = session.client.read_key(&path.topic, key, options).boxed().await?;
+    let (client, topic) = (&session.client, &path.topic);
+    let page = client.read_key(topic, key.clone(), options.clone()).boxed().await;
+    if let Err(ReadError::KeyGone { version }) = page {
+        let erased = client.erased_version(topic, key, options).boxed().await?;
+        if erased >= version {
+            return Err(Problem::erased(erased));
+        }
+    }
+    let mut page = page?;
     page.records.truncate(limit as usize);
     let (version, more) = (page.version, page.next_after().is_some());
     let records = page.records.into_iter().map(|versioned| versioned.record).collect();

@@ -3,7 +3,7 @@
 //! - `append`, `entry_builder`: combine queued appends into Raft entries.
 //! - `barrier`: read consistency levels; `fetch`: reads with long polling.
 //! - `read`, `index`: offset → entry → batches.
-//! - `read_key`, `list_keys`, `back_pointers`, `entry_cache`: reads by key.
+//! - `read_key`, `list_keys`, `erased_version`, `back_pointers`, `entry_cache`: reads by key.
 //! - `key_store`: the rows of keys and ids; `pages` sends them to a new replica; `backfill` adds
 //!   the keys of older records.
 //! - `select`: filtered reads; `events`: the index of event ids and links; `event_rules`: how
@@ -30,6 +30,7 @@ mod cleaner;
 pub mod decode;
 mod entry_builder;
 mod entry_cache;
+mod erased_version;
 mod event_rules;
 mod events;
 mod fetch;
@@ -69,6 +70,7 @@ pub use back_pointers::RecordRef;
 pub use barrier::{Level, ReadError};
 pub use cleaner::{CleanError, CleanPolicy, PassKind};
 pub(crate) use entry_cache::EntryCache;
+pub use erased_version::ErasedVersion;
 pub use event_rules::EventRules;
 pub use events::{FindQuery, Found};
 pub use fetch::{FetchQuery, Fetched, Isolation, OffsetPosition, OffsetQuery, OffsetsFound};

@@ -74,7 +74,7 @@ impl Partition {
             let erased = view.sealed.as_ref().map(|it| it.erased.clone()).unwrap_or_default();
             let Replayed { nodes, records, .. } = self.reader.replay_at(offset).await?;
             let found = records.into_iter().find(|(record, _)| record.offset == offset);
-            let found = found.filter(|(it, _)| offset >= erased.end_of(it.record.key.as_deref()));
+            let found = found.filter(|(it, _)| !erased.hides_decoded(it));
             let (record, salt) = found.ok_or(ProveError::NoEvent { offset })?;
             let path = self.path(quipu_proof::inclusion_path(offset, size), nodes, &tree).await?;
             proof.event = Some(Inclusion::new(record, salt, path));

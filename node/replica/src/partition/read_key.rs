@@ -26,6 +26,8 @@ use super::read::BatchReadError;
 use super::scan::{self, Visitor};
 use node_runtime::limits;
 
+const NOT_IN_BATCH: &str = "its batch does not have it";
+
 /// The parameters of a read by key.
 #[derive(Debug, Clone)]
 pub struct KeyQuery {
@@ -187,8 +189,9 @@ impl Partition {
             };
         loop {
             let first_batches = std::mem::take(&mut batches);
+            let extracted = self.extract(query, &record_refs, first_batches, memory).await;
             let (offsets, record_set) =
-                self.extract(query, &record_refs, first_batches, memory).await?;
+                extracted.map_err(|error| gone_if_hidden(error, view, &record_refs))?;
             if query.backward.is_some() && offsets.len() < record_refs.len() && !offsets.is_empty()
             {
                 // The page was full before its newest record, so try again without the older ones.
@@ -249,6 +252,20 @@ impl Partition {
         }
         // `build` fails only for an empty batch or one with a producer.
         Ok((extractor.offsets, extractor.builder.build(None).unwrap_or_default()))
+    }
+}
+
+/// The erasure of an original hides its copies whatever their keys, so the index still has them.
+fn gone_if_hidden(error: KeyReadError, view: &PartitionView, wanted: &[RecordRef]) -> KeyReadError {
+    let KeyReadError::Read(BatchReadError::Record { offset, reason: NOT_IN_BATCH }) = error else {
+        return error;
+    };
+    let mut ends = view.sealed.iter().flat_map(|sealed| sealed.erased.ends());
+    match wanted.iter().find(|record_ref| record_ref.offset == offset) {
+        Some(hidden) if ends.any(|end| offset < end) => {
+            KeyReadError::Gone { version: hidden.version }
+        }
+        _ => error,
     }
 }
 
@@ -363,7 +380,7 @@ impl Extractor {
             && (offset == first || offset <= records.header().last_offset())
         {
             let view = views.find(|view| view.as_ref().map_or(true, |view| view.offset == offset));
-            let missing = BatchReadError::Record { offset, reason: "its batch does not have it" };
+            let missing = BatchReadError::Record { offset, reason: NOT_IN_BATCH };
             let view =
                 view.ok_or(missing)?.map_err(|error| BatchReadError::malformed(offset, &error))?;
             if !self.take(&view)? {

@@ -37,6 +37,7 @@ pub use self::header_login::HeaderLogin;
 pub use self::quotas::Meter;
 use super::RequestContext;
 use super::error::{ApiError, Detail};
+use super::integrity::copies;
 use node_runtime::config::Security;
 use node_runtime::env::ConnectionInfo;
 use node_runtime::limits;
@@ -102,6 +103,14 @@ impl RequestContext {
         }
         let message = if self.modifies_audit(operation, resource) {
             format!("nobody may {operation} {resource}: only its retention changes it")
+        } else if let Some(origin) =
+            self.tables()?.and_then(|it| self.caller.denied_origin(&it, operation, resource))
+        {
+            let caller = &self.caller;
+            format!(
+                "{caller} may not read topic:{origin}, of whose events {resource} has copies; if \
+                 none is left, take it out of the setting copies.of"
+            )
         } else {
             format!("{} may not {operation} {resource}; see `quipu acl why`", self.caller)
         };
@@ -160,8 +169,10 @@ impl RequestContext {
 
     /// Whether the caller has a permission. Unlike [`RequestContext::allow`], it records nothing.
     pub fn may(&self, operation: Operation, resource: Resource<'_>) -> Result<bool, ApiError> {
-        let by_rules =
-            |metadata: Arc<MetadataState>| self.caller.may(metadata.access(), operation, resource);
+        let by_rules = |metadata: Arc<MetadataState>| {
+            self.caller.may(metadata.access(), operation, resource)
+                && self.caller.denied_origin(&metadata, operation, resource).is_none()
+        };
         Ok(self.tables()?.is_none_or(by_rules) && !self.modifies_audit(operation, resource))
     }
 
@@ -209,6 +220,34 @@ impl Caller {
             self.user().and_then(|user| access.deciding((user, &self.host), operation, resource));
         rule.is_some_and(|rule| rule.allows)
     }
+
+    fn denied_origin(
+        &self,
+        metadata: &MetadataState,
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Option<String> {
+        denied_origin(metadata, (self.user()?, &self.host), operation, resource)
+    }
+}
+
+/// A topic that the user may not read, of whose events `resource` has copies. It is `None` if the
+/// rules deny the operation anyway, since the user may then not know of those topics.
+fn denied_origin(
+    metadata: &MetadataState,
+    user_and_host: (&str, &str),
+    operation: Operation,
+    resource: Resource<'_>,
+) -> Option<String> {
+    if (operation, resource.0) != (Operation::Read, ResourceKind::Topic) {
+        return None;
+    }
+    let may_read = |name: &str| {
+        let topic = Resource(ResourceKind::Topic, name);
+        metadata.access().deciding(user_and_host, operation, topic).is_some_and(|rule| rule.allows)
+    };
+    let denied = copies::origins(metadata, resource.1).into_iter().find(|name| !may_read(name))?;
+    may_read(resource.1).then(|| denied.to_owned())
 }
 
 impl fmt::Display for Caller {

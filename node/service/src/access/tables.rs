@@ -107,6 +107,9 @@ pub async fn explain(ctx: &RequestContext, question: Rule) -> Result<(bool, Stri
     let metadata = if is_own { fresh(ctx).await? } else { newest(ctx).await? };
     let access = metadata.access();
     let resource = Resource(resources.kind, &resources.name);
+    if let Some(origin) = super::denied_origin(&metadata, (&user, &host), operation, resource) {
+        return Ok((false, format!("it has copies of topic:{origin}, which {user} may not read")));
+    }
     Ok(match access.deciding((&user, &host), operation, resource) {
         _ if !access.users.contains_key(&user) => (false, format!("there is no user {user}")),
         _ if ctx.modifies_audit(operation, resource) => {

@@ -110,7 +110,7 @@ impl ApiError {
         Self::new(ErrorCode::TooManyKeys, message)
     }
 
-    /// Retention has deleted some of the requested records of the key.
+    /// Retention, compaction or an erasure has removed some of the requested records of the key.
     pub(super) fn key_gone(what: &str, version: u64) -> Self {
         let message = format!(
             "the records of this key in {what} up to version {version} are gone; read after that \

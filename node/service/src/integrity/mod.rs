@@ -1,28 +1,27 @@
-//! The calls that erase a key, verify a topic and prove events.
+//! The calls that verify a topic and prove events.
 //!
-//! - `concerns`: their findings for the health check; `repairs`: the events of `_repairs`.
+//! - `erasure`: erases a key; `copies`: the other topics that have its events.
+//! - `concerns`: the findings for the health check; `repairs`: the events of `_repairs`.
 //! - `ancestors`: proofs of restored topics.
 
 mod ancestors;
 mod concerns;
+pub(crate) mod copies;
+mod erasure;
 pub(crate) mod repairs;
 
 use std::sync::Arc;
 
-use futures::FutureExt as _;
-use futures::future::try_join_all;
 use node_core::features::FeatureLevel;
 use node_core::ids::TopicName;
-use node_core::metadata::{
-    Erase, EraseRelatives, MetadataCommand, MetadataOutcome, MetadataState, SigningKey,
-    salt_of_name,
-};
-use node_core::partition::KeyDigest;
+use node_core::metadata::{MetadataCommand, MetadataState, SigningKey};
 use quipu_proof::Head;
 use quipu_proto::v1::{self, ErrorCode};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 pub(crate) use self::concerns::concerns;
+pub use self::copies::declare_copies;
+pub use self::erasure::{erase, list_erased_keys};
 use crate::access::{self, Operation, Resource};
 use crate::error::ApiError;
 use crate::topics::{Repeat, propose};
@@ -31,44 +30,6 @@ use node_replica::cluster_node::ClusterNode;
 use node_replica::partition::{ProofQuery, ProveError};
 use node_runtime::env::random_bytes;
 use node_runtime::limits;
-
-/// Begins an erasure, and returns once every partition hides the key. The audit never gets the key.
-pub async fn erase(ctx: &RequestContext, request: &v1::EraseRequest) -> ApiResult<v1::Erasure> {
-    let (node, topic) = (ctx.cluster_node()?, names::topic(&request.topic)?);
-    let requested_ms = node.clock().now_ms();
-    let erased = async {
-        let deadline = Instant::now() + limits::CALL_WITHIN;
-        let (id, requests) = loop {
-            let metadata = metadata_with(&node, &topic, deadline).await?;
-            let (command, requests) = erase_command(&metadata, &topic, request, requested_ms);
-            for relative in &requests[1..] {
-                ctx.allow(Operation::Delete, access::topic(&relative.topic))?;
-            }
-            match propose(&node, command, Repeat::Harmless, deadline).await? {
-                MetadataOutcome::ErasureBegun { id } => break (id, requests),
-                MetadataOutcome::SettingsStale if Instant::now() < deadline => {}
-                MetadataOutcome::SettingsStale => return Err(ApiError::too_late("the erasure")),
-                refused => return Err(ApiError::of_outcome(refused, topic.as_str())),
-            }
-        };
-        let hidden =
-            (id..).zip(&requests).map(|(id, it)| wait_until_hidden(&node, id, it, deadline));
-        // A restore hides the key once the backup has the erasure.
-        let (hidden, ()) = futures::join!(try_join_all(hidden), node.try_to_back_up());
-        let mut erasure = hidden?.swap_remove(0);
-        erasure.relatives.extend(requests[1..].iter().map(|it| it.topic.to_string()));
-        node.describe_in_store(&mut erasure);
-        Ok(erasure)
-    };
-    let what = format!("erase a key, requested_ms={requested_ms}");
-    ctx.run_audited(
-        Operation::Delete,
-        access::topic(&topic),
-        what,
-        ctx.unless_stopped(erased).boxed(),
-    )
-    .await
-}
 
 pub async fn describe(ctx: &RequestContext) -> ApiResult<v1::DescribeIntegrityResponse> {
     ctx.allow(Operation::Describe, Resource::CLUSTER)?;
@@ -126,65 +87,6 @@ pub async fn prove(
     proof.head =
         Head { topic, topic_id, partition: name.number, time_ms, ..proof.head }.signed(&key.0);
     Ok(v1::ProveResponse { json: serde_json::to_string(&proof).expect("a proof has no maps") })
-}
-
-/// Also returns its request for each topic that it reaches; that of `topic` is the first.
-fn erase_command(
-    metadata: &MetadataState,
-    topic: &TopicName,
-    request: &v1::EraseRequest,
-    requested_ms: u64,
-) -> (MetadataCommand, Vec<Erase>) {
-    let relatives = metadata.relatives(topic);
-    let requests = Vec::from_iter(relatives.iter().map(|(name, record)| Erase {
-        topic: (*name).clone(),
-        topic_id: record.id,
-        partitions: u32::try_from(record.partitions.len()).unwrap_or(u32::MAX),
-        key: KeyDigest::of(record.salt(), &request.key),
-        requested_ms,
-        within_ms: if request.now { 0 } else { metadata.settings().erase_within_ms() },
-    }));
-    if metadata.level() < FeatureLevel::BACKUP_RECORD {
-        return (MetadataCommand::Erase(requests[0].clone()), requests);
-    }
-    let salts = relatives[0].1.names(topic).into_iter().map(salt_of_name);
-    let names = salts.map(|salt| (salt, KeyDigest::of(salt, &request.key))).collect();
-    (
-        MetadataCommand::EraseRelatives(EraseRelatives { requests: requests.clone(), names }),
-        requests,
-    )
-}
-
-/// Waits for a commit in each partition, and until the deadline also for the replicas that lag.
-async fn wait_until_hidden(
-    node: &ClusterNode,
-    id: u64,
-    erase: &Erase,
-    deadline: Instant,
-) -> ApiResult<v1::Erasure> {
-    loop {
-        let (survey, metadata) = (node.survey_integrity(None).await, node.metadata());
-        let (visible, all_hide) = survey.hiding(id, erase);
-        let is_late = Instant::now() + limits::CLEANER_INTERVAL >= deadline;
-        // It is deleted, or its restore finishes only when its partitions hide the key.
-        let is_unread =
-            metadata.topics().get(&erase.topic).is_none_or(|it| it.id != erase.topic_id);
-        match metadata.erasures().get(&id) {
-            Some(erasure)
-                if erasure.done_ms.is_some()
-                    || is_unread
-                    || (visible == 0 && (all_hide || is_late)) =>
-            {
-                return Ok(survey.describe_erasure(&metadata, id, erasure));
-            }
-            _ if is_late => {
-                let what =
-                    format!("erasure {id}, which goes on and waits for {visible} partitions,");
-                return Err(ApiError::outcome_unknown(&what, false));
-            }
-            _ => sleep(limits::INTEGRITY_POLL).await,
-        }
-    }
 }
 
 async fn signing_key(node: &ClusterNode, deadline: Instant) -> ApiResult<SigningKey> {

@@ -11,7 +11,7 @@ use crate::error::ApiError;
 use crate::names::TopicPartition;
 use crate::{ApiResult, RequestContext, route};
 pub use node_replica::partition::{Backward, KeyList, KeyListCursor, KeyRead, RecordRef};
-use node_replica::partition::{KeyListQuery, KeyQuery};
+use node_replica::partition::{ErasedVersion, KeyListQuery, KeyQuery};
 use node_runtime::limits;
 
 /// A request for the records of one key.
@@ -56,6 +56,33 @@ pub async fn read_key(
         let found = found.map_err(|failure| source.map_error(&failure))?;
         source.authorize_and_count(ctx, level, found.record_set.len())?;
         Ok(found)
+    };
+    counted(ctx, ctx.unless_stopped(found).await)
+}
+
+/// Returns a key's last erased version if that is above `after_version`, and else 0.
+pub async fn erased_version(ctx: &RequestContext, request: ApiResult<ReadKey>) -> ApiResult<u64> {
+    let found = async {
+        ctx.cluster_node()?;
+        let ReadKey { partition, key, after_version, backward, bytes_max, level } = request?;
+        let (source, deadline) = Source::with_key_index(ctx, partition).await?;
+        let may_be_building = source.may_be_building();
+        let query =
+            KeyQuery { key, after_version, backward, bytes_max, level, deadline, may_be_building };
+        let found = source.partition.erased_version(&query).boxed().await;
+        let found = found.map_err(|failure| source.map_error(&failure))?;
+        source.authorize_and_count(ctx, level, 0)?;
+        Ok(match found {
+            ErasedVersion::None => 0,
+            ErasedVersion::Hidden(version) => version,
+            ErasedVersion::Removed(version) => {
+                // The first compaction may be under way, or may have been stopped.
+                let metadata =
+                    route::fresh_metadata(&source.cluster_node, deadline).boxed().await?;
+                let topic = metadata.topics().get(&source.name.topic);
+                if topic.is_some_and(|it| !it.config.may_remove_others()) { version } else { 0 }
+            }
+        })
     };
     counted(ctx, ctx.unless_stopped(found).await)
 }

@@ -150,6 +150,9 @@ pub(super) fn check_level(metadata: &MetadataState, config: &TopicConfig) -> Api
     if config.renames_conditions() && metadata.level() < FeatureLevel::RENAMED_CONDITIONS {
         return Err(ApiError::level_too_low(FeatureLevel::RENAMED_CONDITIONS));
     }
+    if config.origins().next().is_some() && metadata.level() < FeatureLevel::COPIES {
+        return Err(ApiError::level_too_low(FeatureLevel::COPIES));
+    }
     if config.latency_p99_ms().is_some() && metadata.level() < FeatureLevel::SETTINGS {
         return Err(ApiError::level_too_low(FeatureLevel::SETTINGS));
     }
@@ -196,7 +199,7 @@ async fn altered(
     route::fresh_metadata(&cluster_node, deadline).await.map_err(unseen)
 }
 
-async fn alter_in(
+pub(crate) async fn alter_in(
     cluster_node: &Arc<ClusterNode>,
     owner: &Owner,
     edits: &[Edit],

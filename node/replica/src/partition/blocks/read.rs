@@ -140,13 +140,11 @@ impl BatchRun {
                     let records = quipu_batch::records(batch.clone())?;
                     decoded_bytes += records.plain_bytes();
                     let mut has_erased = false;
-                    records.validate(|it| has_erased |= it.offset < erased.end_of(it.key))?;
+                    records.validate(|it| has_erased |= erased.hides(&it))?;
                     if !has_erased {
                         return Ok(batch.clone());
                     }
-                    sparse::retain(&batch, records, |it| {
-                        it.offset >= erased.end_of(it.record.key.as_deref())
-                    })
+                    sparse::retain(&batch, records, |it| !erased.hides_decoded(it))
                 };
                 match visible() {
                     Ok(batch) => out.extend_from_slice(&batch),

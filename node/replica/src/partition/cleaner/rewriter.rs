@@ -174,7 +174,8 @@ impl Rewriter {
     /// The record's facts if it stays.
     fn verdict(&self, found: &OffsetRecord, mut facts: RecordFacts) -> Option<RecordFacts> {
         let (offset, key) = (found.offset, found.record.key.as_deref());
-        let is_removed = offset < self.sealed.log_start.max(self.sealed.erased.end_of(key))
+        let is_removed = offset < self.sealed.log_start
+            || self.sealed.erased.hides_decoded(found)
             || key.is_some_and(|key| self.map.supersedes(key, offset))
             || facts.compacted_ms.is_some_and(|ms| ms < self.expired_ms);
         // A tombstone's time begins once a record follows it. Readers that load a table wait for

@@ -2,6 +2,9 @@
 //!
 //! A task keeps nothing over a failure: it claims its checkpoint again, which settles a commit of
 //! unknown outcome, and reads its state back. So it may be aborted at any await.
+//! `erasures` removes the states of erased events from its memory.
+
+mod erasures;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -17,11 +20,12 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::checkpoint::{Checkpoint, Resume, Versioned, task_key};
 use crate::engine::Engine;
+use crate::engine::originals::{self, COPY_OF};
 use crate::engine::output::{Input, size_bytes};
 use crate::engine::store::{Entry, NEVER};
 use crate::error::{RunError, is_refusal};
 use crate::inputs::{Inputs, LIVE_MS_MAX, Order};
-use crate::rule::Rule;
+use crate::rule::{By, Rule};
 use crate::runner::{Context, WAIT_SILENT_MAX};
 use crate::topics::slot;
 use crate::upstream::{catch_up, group_offsets, offset_in};
@@ -51,6 +55,9 @@ pub(crate) struct Task<'a> {
     /// What the rule's group has.
     committed: Vec<GroupOffset>,
     committed_at: Instant,
+    /// As in its checkpoint, and when the task has last asked for erasures.
+    erasure_id: Option<u64>,
+    erasures_at: Instant,
     outputs: Outputs,
     /// Its outputs can go to more partitions than a transaction may have.
     is_wide: bool,
@@ -99,6 +106,8 @@ impl Task<'_> {
                 let advice = "see `quipu transaction ls`";
                 context.warn(rule, &format!("it waits for a transaction at {position}; {advice}"));
             }
+            let is_due = task.engine.store.next_timer().is_some_and(|(ms, _)| ms <= began_ms);
+            Box::pin(task.follow_erasures(&mut inputs, is_due)).await?;
             task.apply_all(&mut inputs).await?;
             if inputs.is_at_end() {
                 ended_ms = began_ms;
@@ -189,18 +198,25 @@ impl Task<'_> {
             engine,
             committed,
             committed_at: Instant::now(),
+            erasure_id: checkpoint.erasure_id,
+            erasures_at: Instant::now(),
             outputs: Outputs::default(),
             is_wide: counts.sum::<usize>() > PARTITIONS_FULL,
             suspect_count,
         };
+        // BEFORE the state is read, which then lacks the records of these erasures.
+        let erased = Box::pin(task.list_erasures()).await?;
         if checkpoint.keys > 0 {
             task.restore().await?;
             let (found, had) = (task.engine.store.len(), checkpoint.keys);
-            if found != had {
+            if found != had && erased.as_ref().is_none_or(|erased| erased.is_empty()) {
                 context.warn(rule, &format!("its topic has the state of {found} keys, not {had}"));
             }
         }
         let inputs = Inputs::new(client.clone(), starts, Order::of(rule));
+        if let Some(erased) = erased {
+            Box::pin(task.remove_erased(&erased, &inputs)).await?;
+        }
         if is_restored {
             // At once, because a seek is ignored for as long as the checkpoint names an ancestor.
             Box::pin(task.write(&inputs)).await?;
@@ -213,6 +229,7 @@ impl Task<'_> {
         let ends = client.list_offsets(&topic, self.slot, Position::Latest).await?;
         let (mut offset, prefix) = (ends.log_start_offset, format!("{}/", self.key));
         let options = FetchOptions { min_bytes: 1, max_wait: IDLE_WAIT, ..FetchOptions::default() };
+        let is_by_value = !matches!(self.engine.rule.by, By::Key);
         while offset < ends.high_watermark {
             let fetched =
                 Box::pin(client.fetch(&topic, self.slot, offset, options.clone())).await?;
@@ -222,7 +239,11 @@ impl Task<'_> {
                 let due_ms =
                     record.header(DUE).and_then(|it| str::from_utf8(it).ok()?.parse().ok());
                 let due_ms = due_ms.unwrap_or(NEVER);
-                let entry = record.value.as_deref().map(|it| Entry { due_ms, value: it.into() });
+                let headers = record.headers.iter().filter(|it| is_by_value && it.name == COPY_OF);
+                let originals = headers.map(|it| it.value.as_deref().unwrap_or_default());
+                let originals = originals::pack(originals).into();
+                let entry =
+                    record.value.as_deref().map(|it| Entry { due_ms, value: it.into(), originals });
                 self.engine.store.restore(key, entry);
             }
             offset = fetched.next_offset;
@@ -264,10 +285,12 @@ impl Task<'_> {
             self.outputs.records.push(record);
         }
         self.engine.outputs = emitted;
+        // A state's record may repeat its key for each topic.
+        let state_bytes = self.engine.store.changed_bytes() * self.engine.rule.from.len();
         let is_full = (*self.suspect_count > 0 && !self.outputs.records.is_empty())
             || self.outputs.bytes >= self.engine.limits.record_bytes_max / 2
             || self.outputs.partitions.len() >= PARTITIONS_FULL
-            || self.engine.store.changed_bytes() >= STATE_BYTES_FULL;
+            || state_bytes >= STATE_BYTES_FULL;
         if is_full { Box::pin(self.commit(inputs)).await } else { Ok(()) }
     }
 
@@ -309,12 +332,15 @@ impl Task<'_> {
                 return;
             }
             let due_ms = entry.as_ref().map(|entry| entry.due_ms).filter(|due_ms| *due_ms != NEVER);
+            let originals = entry.iter().flat_map(|entry| originals::of_state(&rule, key, entry));
+            let mut headers = Vec::from_iter(due_ms.map(|it| Header::new(DUE, it.to_string())));
+            headers.extend(originals.map(|original| Header::new(COPY_OF, original)));
             changes.push(ProduceRecord {
                 topic: topic.clone(),
                 partition: Some(self.slot),
                 key: Some([self.key.as_bytes(), b"/", key].concat().into()),
                 value: entry.map(|entry| entry.value.into_owned().into()),
-                headers: Vec::from_iter(due_ms.map(|it| Header::new(DUE, it.to_string()))),
+                headers,
                 timestamp_ms: None,
             });
         });
@@ -373,6 +399,7 @@ impl Task<'_> {
         let mut checkpoint = Checkpoint {
             progress: self.engine.progress.clone(),
             keys: self.engine.store.len(),
+            erasure_id: self.erasure_id,
             ..Checkpoint::default()
         };
         for it in positions {

@@ -1,0 +1,117 @@
+//! Keeps a task from using or storing again what an erasure has removed from the state's topic.
+//!
+//! Invariant: a task asks for erasures AFTER it has fetched events and BEFORE it applies them. So
+//! an event that follows an erasure never meets the erased state, and its own state stays.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use ring::digest::{Context, SHA256};
+use tokio::time::Instant;
+
+use super::Task;
+use crate::error::RunError;
+use crate::inputs::Inputs;
+use crate::rule::By;
+
+/// How often a task with a state asks while nothing happens.
+const IDLE_EVERY: Duration = Duration::from_secs(1);
+
+/// The erasures since a task has last asked.
+pub(super) struct Erased {
+    id_last: u64,
+    /// There may be more, whose keys the cluster has forgotten.
+    is_incomplete: bool,
+    /// The salt and the digests of the keys, by topic.
+    digests: BTreeMap<Vec<u8>, (Bytes, BTreeSet<Bytes>)>,
+}
+
+impl Erased {
+    pub(super) fn is_empty(&self) -> bool {
+        self.digests.is_empty() && !self.is_incomplete
+    }
+
+    fn has(&self, topic: &[u8], key: &[u8]) -> bool {
+        self.digests.get(topic).is_some_and(|(salt, digests)| {
+            let mut hash = Context::new(&SHA256);
+            [&salt[..], key].iter().for_each(|part| hash.update(part));
+            digests.contains(&hash.finish().as_ref()[..16])
+        })
+    }
+
+    fn has_original(&self, original: &[u8]) -> bool {
+        let slash = original.iter().position(|byte| *byte == b'/');
+        slash.is_some_and(|index| self.has(&original[..index], &original[index + 1..]))
+    }
+}
+
+impl Task<'_> {
+    /// Asks for erasures if the task is about to apply an event or fire a timer, or has not asked
+    /// for a while.
+    pub(super) async fn follow_erasures(
+        &mut self,
+        inputs: &mut Inputs,
+        is_timer_due: bool,
+    ) -> Result<(), RunError> {
+        let has_state = self.engine.store.len() > 0;
+        let is_overdue = has_state && self.erasures_at.elapsed() >= IDLE_EVERY;
+        if inputs.peek().is_none() && !is_timer_due && !is_overdue {
+            return Ok(());
+        }
+        let Some(erased) = self.list_erasures().await? else { return Ok(()) };
+        if erased.is_incomplete && has_state && self.erasure_id.is_some() {
+            let source = "an erasure may have changed its state".into();
+            return Err(RunError::Cluster { source, may_pass: true });
+        }
+        if !erased.is_empty() {
+            inputs.refetch(|topic, key| erased.is_incomplete || erased.has(topic.as_bytes(), key));
+        }
+        self.remove_erased(&erased, inputs).await
+    }
+
+    /// `None` if the rule has no state, or the node can't tell.
+    pub(super) async fn list_erasures(&mut self) -> Result<Option<Erased>, RunError> {
+        let (rule, state) = (self.engine.rule.clone(), self.context.rules.state_topic());
+        if !rule.has_state() {
+            return Ok(None);
+        }
+        // With the state's topic, so that no later commit falls under an erasure there.
+        let topics = Vec::from_iter(rule.from.iter().chain([&state]).map(String::as_str));
+        let admin = self.context.client.admin();
+        let listed = admin.erased_keys(&topics, self.erasure_id.unwrap_or(0)).await?;
+        self.erasures_at = Instant::now();
+        Ok(listed.map(|listed| {
+            let mut digests = BTreeMap::<_, (Bytes, BTreeSet<_>)>::new();
+            for key in listed.keys {
+                let (_, of_topic) =
+                    digests.entry(key.topic.into_bytes()).or_insert((key.salt, BTreeSet::new()));
+                of_topic.insert(key.digest);
+            }
+            Erased { id_last: listed.id_last, is_incomplete: listed.is_incomplete, digests }
+        }))
+    }
+
+    /// Removes the states of erased events. That also takes back a commit which has overtaken the
+    /// erasure in the state's topic.
+    pub(super) async fn remove_erased(
+        &mut self,
+        erased: &Erased,
+        inputs: &Inputs,
+    ) -> Result<(), RunError> {
+        if self.erasure_id.is_none() && matches!(self.engine.rule.by, By::Key) {
+            // An earlier release has stored these states without their originals.
+            for key in self.engine.erased_states(|_| true) {
+                self.engine.store.touch(&key);
+                self.collect(inputs).await?;
+            }
+        } else if self.erasure_id.is_some() && !erased.digests.is_empty() {
+            for key in self.engine.erased_states(|original| erased.has_original(original)) {
+                self.engine.store.set(&key, None);
+                self.collect(inputs).await?;
+            }
+        }
+        self.erasure_id = Some(erased.id_last);
+        Ok(())
+    }
+}

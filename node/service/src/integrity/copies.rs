@@ -1,0 +1,131 @@
+//! The topics that have copies of other topics' events (docs/formats/copies.md): who may declare
+//! that, which of them an erasure reaches, and whose permissions their readers need.
+
+use std::collections::BTreeSet;
+
+use futures::FutureExt as _;
+use node_core::features::FeatureLevel;
+use node_core::ids::TopicName;
+use node_core::metadata::MetadataState;
+use node_core::partition::key_of_copies;
+use node_core::settings::{Edit, EditKind};
+use node_core::topic_config::COPIES_OF;
+use quipu_proto::v1;
+use tokio::time::Instant;
+
+use crate::access::{self, Operation};
+use crate::error::ApiError;
+use crate::topics::settings::{Owner, alter_in};
+use crate::{ApiResult, RequestContext, names, route};
+use node_runtime::limits;
+
+/// An erasure's answer has at most so many sentences about what it can't reach, and one with the
+/// count of the others.
+const UNREACHED_MAX: usize = 20;
+
+/// Adds to a topic's `copies.of`. That can lock its readers out, so the permission `write` is
+/// enough only for the topics of handlers and rules.
+pub async fn declare_copies(
+    ctx: &RequestContext,
+    request: &v1::DeclareCopiesRequest,
+) -> ApiResult<v1::DeclareCopiesResponse> {
+    let (node, topic) = (ctx.cluster_node()?, names::topic(&request.topic)?);
+    ctx.allow(Operation::Write, access::topic(&topic))?;
+    let mut missing = BTreeSet::new();
+    for origin in request.origins.iter().filter(|origin| **origin != request.topic) {
+        ctx.allow(Operation::Read, access::topic(&names::topic(origin)?))?;
+        missing.insert(origin.as_str());
+    }
+    let known = node.metadata();
+    if known.level() < FeatureLevel::COPIES {
+        return Err(ApiError::level_too_low(FeatureLevel::COPIES));
+    }
+    for origin in known.topics().get(&topic).iter().flat_map(|record| record.config.origins()) {
+        missing.remove(origin);
+    }
+    if missing.is_empty() {
+        return Ok(v1::DeclareCopiesResponse {});
+    }
+    let metadata = route::fresh_metadata(&node, Instant::now() + limits::CALL_WITHIN).await?;
+    let operation =
+        if is_own(&metadata, &topic) { Operation::Write } else { Operation::AlterConfigs };
+    let value = Vec::from_iter(missing).join(",");
+    let edits = [Edit { name: COPIES_OF.to_owned(), kind: EditKind::Append, value }];
+    let what = format!("alter {:.200}", edits[0].to_string());
+    let owner = Owner::Topic(topic.clone());
+    let altered = alter_in(&node, &owner, &edits).boxed();
+    ctx.run_audited(operation, access::topic(&topic), what, altered).await?;
+    Ok(v1::DeclareCopiesResponse {})
+}
+
+/// The topics of whose events `topic` has copies, directly or through others.
+pub(crate) fn origins<'a>(metadata: &'a MetadataState, topic: &str) -> BTreeSet<&'a str> {
+    let direct =
+        |name: &str| metadata.topics().get(name).into_iter().flat_map(|it| it.config.origins());
+    let (mut found, mut next) = (BTreeSet::new(), Vec::from_iter(direct(topic)));
+    while let Some(origin) = next.pop() {
+        if found.insert(origin) {
+            next.extend(direct(origin));
+        }
+    }
+    found
+}
+
+/// The topics with copies of a key's events, each with the key that stands for those. Of topics
+/// that are relatives it has one, since an erasure there reaches the others.
+pub(super) fn to_erase(
+    metadata: &MetadataState,
+    topic: &TopicName,
+    key: &[u8],
+) -> Vec<(TopicName, Vec<u8>)> {
+    let relatives = metadata.relatives(topic);
+    let names = relatives.iter().flat_map(|(name, record)| record.names(name));
+    let names = BTreeSet::from_iter(names.map(TopicName::as_str));
+    let (mut reached, mut found) = (BTreeSet::new(), Vec::new());
+    for (holder, record) in metadata.topics() {
+        for origin in record.config.origins().filter(|origin| names.contains(origin)) {
+            if !reached.contains(&(holder, origin)) {
+                reached.extend(metadata.relatives(holder).iter().map(|(name, _)| (*name, origin)));
+                found.push((holder.clone(), key_of_copies(origin.as_bytes(), key)));
+            }
+        }
+    }
+    found
+}
+
+/// Says where an erasure that has reached these `holders` may leave copies.
+pub(super) fn unreached(
+    metadata: &MetadataState,
+    holders: &BTreeSet<&TopicName>,
+    is_visible: impl Fn(&TopicName) -> bool,
+) -> Vec<String> {
+    let mut found = BTreeSet::new();
+    for (name, record) in metadata.topics().iter().filter(|(name, _)| is_visible(name)) {
+        let is_reached = |origin: &&str| holders.iter().any(|holder| holder.as_str() == *origin);
+        if let Some(origin) = record.config.origins().find(is_reached) {
+            found.insert(format!("topic {name} has copies of the copies in {origin}"));
+        }
+        if record.config.origins().next().is_none() && is_own(metadata, name) {
+            found.insert(format!("topic {name} may have copies, but lacks {COPIES_OF}"));
+        }
+        if let Some(rules) = rules_of(metadata, name).filter(|_| holders.contains(name)) {
+            found.insert(format!(
+                "the rules {rules} keep their outputs, and what they have folded with `by`"
+            ));
+        }
+    }
+    let more = found.len().checked_sub(UNREACHED_MAX).filter(|count| *count > 0);
+    found.into_iter().take(UNREACHED_MAX).chain(more.map(|count| format!("{count} more"))).collect()
+}
+
+/// Whether handlers or runners of rules keep their copies in a topic of this name.
+fn is_own(metadata: &MetadataState, topic: &TopicName) -> bool {
+    topic.as_str().ends_with(".dead-letters") || rules_of(metadata, topic).is_some()
+}
+
+/// The name of the rules whose states or rejected events are in this topic.
+fn rules_of<'a>(metadata: &MetadataState, topic: &'a TopicName) -> Option<&'a str> {
+    let (rules, suffix) = topic.as_str().rsplit_once('.')?;
+    let has_tasks = || metadata.topics().contains_key(format!("{rules}.tasks").as_str());
+    (matches!(suffix, "state" | "rejected") && has_tasks()).then_some(rules)
+}

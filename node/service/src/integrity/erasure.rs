@@ -1,0 +1,218 @@
+//! Begins the erasure of a key: in its topic, in the relatives of that, and in the topics with
+//! copies. The nodes' upkeep does the rest.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use node_core::features::FeatureLevel;
+use node_core::ids::TopicName;
+use node_core::metadata::{
+    Erase, EraseRelatives, MetadataCommand, MetadataOutcome, MetadataState, salt_of_name,
+};
+use node_core::partition::KeyDigest;
+use quipu_proto::v1::{self, ErrorCode};
+use tokio::time::{Instant, sleep};
+
+use super::{copies, metadata_with};
+use crate::access::{self, Operation};
+use crate::error::ApiError;
+use crate::topics::{Repeat, propose};
+use crate::{ApiResult, RequestContext, names, route};
+use node_replica::cluster_node::{ClusterNode, IntegritySurvey};
+use node_runtime::limits;
+
+/// One call of [`erase`].
+struct Eraser<'a> {
+    ctx: &'a RequestContext,
+    node: Arc<ClusterNode>,
+    metadata: Arc<MetadataState>,
+    requested_ms: u64,
+    now: bool,
+    deadline: Instant,
+}
+
+/// Erasures with their ids.
+type Begun = Vec<(u64, Erase)>;
+
+/// Begins an erasure, and returns once every partition hides the key. The audit never gets the key.
+pub async fn erase(ctx: &RequestContext, request: &v1::EraseRequest) -> ApiResult<v1::Erasure> {
+    let (node, topic) = (ctx.cluster_node()?, names::topic(&request.topic)?);
+    let requested_ms = node.clock().now_ms();
+    let erased = async {
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        let metadata = metadata_with(&node, &topic, deadline).await?;
+        let mut eraser = Eraser { ctx, node, metadata, requested_ms, now: request.now, deadline };
+        eraser.run(&topic, &request.key).await
+    };
+    let what = format!("erase a key, requested_ms={requested_ms}");
+    let erased = ctx.unless_stopped(erased).boxed();
+    ctx.run_audited(Operation::Delete, access::topic(&topic), what, erased).await
+}
+
+/// Lists the keys of these topics' erasures after an id, once no read returns their events.
+pub async fn list_erased_keys(
+    ctx: &RequestContext,
+    request: &v1::ListErasedKeysRequest,
+) -> ApiResult<v1::ListErasedKeysResponse> {
+    let (node, mut topics) = (ctx.cluster_node()?, BTreeSet::new());
+    for name in &request.topics {
+        let topic = names::topic(name)?;
+        ctx.allow(Operation::Read, access::topic(&topic))?;
+        topics.insert(topic);
+    }
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let metadata = route::fresh_metadata(&node, deadline).await?;
+    let id_last = metadata.erasure_id_last();
+    let mut response = v1::ListErasedKeysResponse { id_last, ..Default::default() };
+    let (mut known_count, mut newest) = (0, BTreeMap::new());
+    for (&id, erasure) in metadata.erasures().range(request.after_id.saturating_add(1)..) {
+        let Erase { topic, topic_id, key, .. } = &erasure.request;
+        known_count += 1;
+        let record = metadata.topics().get(topic).filter(|record| record.id == *topic_id);
+        match record {
+            _ if !topics.contains(topic) => {}
+            Some(record) if *key != KeyDigest([0; 16]) => {
+                newest.insert(topic, (id, erasure.request.clone()));
+                response.keys.push(v1::ErasedKey {
+                    topic: topic.to_string(),
+                    salt: Bytes::copy_from_slice(record.salt().0.as_bytes()),
+                    digest: Bytes::copy_from_slice(&key.0),
+                });
+            }
+            _ => response.is_incomplete = true,
+        }
+    }
+    response.is_incomplete |= id_last.checked_sub(request.after_id) != Some(known_count);
+    let newest = Vec::from_iter(newest.into_values());
+    if !newest.is_empty() && wait_until_hidden(&node, &newest, false, deadline).await.is_err() {
+        let message = "an erasure waits for a partition without a leader";
+        return Err(ApiError::new(ErrorCode::LeaderUnknown, message));
+    }
+    Ok(response)
+}
+
+impl Eraser<'_> {
+    async fn run(&mut self, topic: &TopicName, key: &[u8]) -> ApiResult<v1::Erasure> {
+        self.allow_relatives(topic)?;
+        // The copies go BEFORE the originals, so that a listed erasure has reached them too.
+        let mut of_copies = Begun::new();
+        for (holder, key) in copies::to_erase(&self.metadata, topic, key) {
+            match self.begin(&holder, &key, false).await {
+                Err(error) if error.code == ErrorCode::UnknownTopic => {}
+                begun => of_copies.extend(begun?),
+            }
+        }
+        let own = self.begin(topic, key, true).await?;
+        let (node, id, all) = (&self.node, own[0].0, [&own[..], &of_copies].concat());
+        // A restore hides the key once the backup has the erasure.
+        let (survey, ()) = futures::join!(
+            wait_until_hidden(node, &all, true, self.deadline),
+            node.try_to_back_up()
+        );
+        let unknown = |count: usize| {
+            let what = format!("erasure {id}, which goes on and waits for {count} partitions,");
+            ApiError::outcome_unknown(&what, false)
+        };
+        let (survey, metadata) = (survey.map_err(unknown)?, node.metadata());
+        let erasure = metadata.erasures().get(&id).ok_or_else(|| unknown(0))?;
+        let is_visible = self.ctx.visibility_filter()?;
+        let is_visible = |name: &TopicName| is_visible(access::topic(name));
+        let holders = BTreeSet::from_iter(of_copies.iter().map(|(_, erase)| &erase.topic));
+        let shown = holders.iter().filter(|name| is_visible(name));
+        let mut erasure = v1::Erasure {
+            relatives: own[1..].iter().map(|(_, erase)| erase.topic.to_string()).collect(),
+            copies: shown.map(ToString::to_string).collect(),
+            unreached: copies::unreached(&metadata, &holders, is_visible),
+            other_ids: all[1..].iter().map(|(id, _)| *id).collect(),
+            ..survey.describe_erasure(&metadata, id, erasure)
+        };
+        node.describe_in_store(&mut erasure);
+        Ok(erasure)
+    }
+
+    fn allow_relatives(&self, topic: &TopicName) -> ApiResult<()> {
+        let mut relatives = self.metadata.relatives(topic).into_iter();
+        relatives.try_for_each(|(name, _)| self.ctx.allow(Operation::Delete, access::topic(name)))
+    }
+
+    /// Begins one erasure in `topic`, which is the first, and one in each of its relatives. The
+    /// permission for the originals covers their copies.
+    async fn begin(
+        &mut self,
+        topic: &TopicName,
+        key: &[u8],
+        is_original: bool,
+    ) -> ApiResult<Begun> {
+        loop {
+            if !self.metadata.topics().contains_key(topic) {
+                return Err(ApiError::unknown_topic(topic.as_str()));
+            }
+            if is_original {
+                self.allow_relatives(topic)?;
+            }
+            let (command, requests) = self.command(topic, key);
+            match propose(&self.node, command, Repeat::Harmless, self.deadline).await? {
+                MetadataOutcome::ErasureBegun { id } => return Ok((id..).zip(requests).collect()),
+                MetadataOutcome::SettingsStale if Instant::now() < self.deadline => {}
+                MetadataOutcome::SettingsStale => return Err(ApiError::too_late("the erasure")),
+                refused => return Err(ApiError::of_outcome(refused, topic.as_str())),
+            }
+            self.metadata = metadata_with(&self.node, topic, self.deadline).await?;
+        }
+    }
+
+    /// Also returns its request for each topic that it reaches; that of `topic` is the first.
+    fn command(&self, topic: &TopicName, key: &[u8]) -> (MetadataCommand, Vec<Erase>) {
+        let (metadata, relatives) = (&self.metadata, self.metadata.relatives(topic));
+        let requests = Vec::from_iter(relatives.iter().map(|(name, record)| Erase {
+            topic: (*name).clone(),
+            topic_id: record.id,
+            partitions: u32::try_from(record.partitions.len()).unwrap_or(u32::MAX),
+            key: KeyDigest::of(record.salt(), key),
+            requested_ms: self.requested_ms,
+            within_ms: if self.now { 0 } else { metadata.settings().erase_within_ms() },
+        }));
+        if metadata.level() < FeatureLevel::BACKUP_RECORD {
+            return (MetadataCommand::Erase(requests[0].clone()), requests);
+        }
+        let salts = relatives[0].1.names(topic).into_iter().map(salt_of_name);
+        let names = salts.map(|salt| (salt, KeyDigest::of(salt, key))).collect();
+        let command = EraseRelatives { requests: requests.clone(), names };
+        (MetadataCommand::EraseRelatives(command), requests)
+    }
+}
+
+/// Waits for a commit in each partition, and with `all_replicas` until the deadline also for the
+/// replicas that lag. The error is the number of partitions that still show a key.
+async fn wait_until_hidden(
+    node: &ClusterNode,
+    erasures: &[(u64, Erase)],
+    all_replicas: bool,
+    deadline: Instant,
+) -> Result<IntegritySurvey, usize> {
+    loop {
+        let (survey, metadata) = (node.survey_integrity(None).await, node.metadata());
+        let is_late = Instant::now() + limits::CLEANER_INTERVAL >= deadline;
+        let (mut visible_count, mut is_hidden) = (0, true);
+        for (id, erase) in erasures {
+            let (visible, all_hide) = survey.hiding(*id, erase);
+            // It is deleted, or its restore finishes only when its partitions hide the key.
+            let is_unread =
+                metadata.topics().get(&erase.topic).is_none_or(|it| it.id != erase.topic_id);
+            let is_done = metadata.erasures().get(id).is_some_and(|erasure| {
+                erasure.done_ms.is_some()
+                    || is_unread
+                    || (visible == 0 && (all_hide || is_late || !all_replicas))
+            });
+            visible_count += if is_done { 0 } else { visible };
+            is_hidden &= is_done;
+        }
+        match (is_hidden, is_late) {
+            (true, _) => return Ok(survey),
+            (false, true) => return Err(visible_count),
+            (false, false) => sleep(limits::INTEGRITY_POLL).await,
+        }
+    }
+}
