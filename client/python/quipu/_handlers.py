@@ -391,8 +391,9 @@ class Processor(Member[Session]):
     def _spawn(self, work: Awaitable[None]) -> "asyncio.Task[None]":
         def note_end(task: "asyncio.Task[None]") -> None:
             self._tasks.remove(task)
-            if not task.cancelled():
-                self._failure = self._failure or task.exception()
+            # asyncio logs an exception that nobody has asked for.
+            if not task.cancelled() and (error := task.exception()):
+                self._failure = self._failure or error
 
         task = asyncio.ensure_future(work)
         self._tasks.add(task)

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::log::Log;
 use super::{Feature, Findings, Model, NEVER, Number, Outcome, Read, Seen, Span, Tick};
 
-#[derive(Debug, Clone, Copy, Serialize)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct HandlerCall {
     pub number: Number,
     pub at: Tick,
@@ -16,9 +16,9 @@ pub struct HandlerCall {
 }
 
 /// What a fetch of any group's offsets has returned for a partition.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct GroupOffset {
-    pub group: &'static str,
+    pub group: String,
     pub topic: usize,
     pub partition: u32,
     pub offset: u64,
@@ -26,7 +26,7 @@ pub struct GroupOffset {
 }
 
 /// The offsets of the handler's group in a topic, and its dead letters as read AFTER those.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Audit {
     pub topic: usize,
     pub span: Span,
@@ -36,7 +36,7 @@ pub struct Audit {
 }
 
 /// What the rules have emitted, once they have had enough time.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Outputs {
     pub at: Tick,
     /// The records that the topics still have.
@@ -48,7 +48,7 @@ pub struct Outputs {
 }
 
 /// The records whose data is in a topic that Quipu writes for itself.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Copies {
     /// [`Feature::Handler`] for dead letters, [`Feature::Rule`] for states and rejected events.
     pub holder: Feature,

@@ -8,7 +8,8 @@
 //! - `followers`: handlers, rules, and the copies that they make.
 //! - `features`: which pairs of features have met.
 //!
-//! `workload::everything` is the simulator's driver.
+//! `workload::everything` is the simulator's driver, and `client/scenes/everything` drives real
+//! processes.
 
 mod features;
 mod followers;
@@ -21,7 +22,7 @@ mod versions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 pub use self::features::{Feature, Pairs};
 pub use self::followers::{Audit, Copies, GroupOffset, HandlerCall, Outputs};
@@ -35,7 +36,8 @@ pub const NEVER: Tick = Tick::MAX;
 pub type Number = usize;
 
 /// All that a run has done and seen. Topics and keys are small numbers.
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Model {
     /// In the order of their starts.
     pub lives: Vec<Life>,
@@ -57,14 +59,14 @@ pub struct Model {
     pub notes: Vec<(Tick, String)>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Span {
     pub began: Tick,
     pub ended: Tick,
 }
 
 /// A topic under one id.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Life {
     pub topic: usize,
     /// From after its creation to before its deletion. A call that is not inside it may have
@@ -75,7 +77,7 @@ pub struct Life {
     pub restore: Option<Restore>,
 }
 
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Restore {
     /// Its index in [`Model::lives`].
     pub parent: usize,
@@ -86,7 +88,7 @@ pub struct Restore {
 }
 
 /// Records that take effect together: a batch, an atomic append or a transaction.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Append {
     pub span: Span,
     pub outcome: Outcome,
@@ -95,7 +97,7 @@ pub struct Append {
     pub is_resent: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     Unknown,
     Acknowledged,
@@ -105,7 +107,7 @@ pub enum Outcome {
     Aborted,
 }
 
-#[derive(Debug, Clone, Default, Serialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Record {
     /// Its index in [`Model::appends`].
     pub append: usize,
@@ -124,14 +126,14 @@ pub struct Record {
     pub features: BTreeSet<Feature>,
 }
 
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Erasure {
     pub topic: usize,
     pub key: u32,
     pub span: Span,
 }
 
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Trim {
     pub topic: usize,
     pub partition: u32,
@@ -140,7 +142,7 @@ pub struct Trim {
 }
 
 /// The answer of any read path about one partition.
-#[derive(Debug, Clone, Serialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Read {
     pub path: Feature,
     pub topic: usize,
@@ -162,7 +164,7 @@ pub struct Read {
 }
 
 /// The records that a read asks for.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Selector {
     All,
     Key(u32),
@@ -172,7 +174,7 @@ pub enum Selector {
     Since(i64),
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seen {
     pub number: Number,
     pub offset: u64,

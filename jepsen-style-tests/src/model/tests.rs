@@ -283,8 +283,13 @@ fn a_new_topic_has_no_offset_of_the_old_one() {
     let mut history = History::with(&[]);
     let old = history.append(1);
     let note = |history: &mut History, seen: &[Number]| {
-        let offset =
-            GroupOffset { group: "g", topic: 0, partition: 0, offset: 1, span: history.span() };
+        let offset = GroupOffset {
+            group: "g".into(),
+            topic: 0,
+            partition: 0,
+            offset: 1,
+            span: history.span(),
+        };
         history.model.group_offsets.push(offset);
         history.read(F::Fetch, seen);
     };

@@ -39,6 +39,11 @@ pub(super) enum Task {
     Zoo(ZooTask),
     /// Compare the fast checkers with a search through every order, on short random histories
     CheckCheckers(CheckersArgs),
+    /// Check what real clients have done and seen against the model of the whole product
+    Judge {
+        /// The notes of client/scenes/everything, or the model.json of a run
+        file: PathBuf,
+    },
     /// Cut the power of one node's storage at every write and every sync
     Cuts(CutsArgs),
     /// Overload three nodes whose processors and disks take time

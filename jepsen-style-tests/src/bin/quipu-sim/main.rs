@@ -17,6 +17,7 @@ use jepsen_style_tests::checkers::differential::Comparison;
 use jepsen_style_tests::cuts;
 use jepsen_style_tests::determinism::{Comparison as Runs, compare};
 use jepsen_style_tests::live_cycle;
+use jepsen_style_tests::model::{Model, Verdict};
 use jepsen_style_tests::plan::Plan;
 use jepsen_style_tests::report::{Report, read_plan, write_plan};
 use jepsen_style_tests::run::{RunOptions, run};
@@ -51,6 +52,7 @@ fn main() -> ExitCode {
         Task::CheckDeterminism(seeds) => check_determinism(&seeds),
         Task::Zoo(task) => zoo(&task),
         Task::CheckCheckers(args) => check_checkers(&args),
+        Task::Judge { file } => judge(&file),
         Task::Cuts(args) => cut(&args),
         Task::Load { scenario, seed } => Ok(load(scenario, seed)),
         Task::Live { arguments } => live(&arguments),
@@ -84,6 +86,17 @@ fn load(scenario: Scenario, seed: u64) -> bool {
         println!("BROKEN: {broken}\nREPRODUCE WITH: cargo sim load {name} --seed {seed}");
     });
     ran.is_ok()
+}
+
+fn judge(file: &Path) -> anyhow::Result<bool> {
+    let text = std::fs::read(file).with_context(|| file.display().to_string())?;
+    let model: Model = serde_json::from_slice(&text).context("this is no history of the model")?;
+    let Verdict { findings, pairs } = model.check();
+    println!("{} records, {} reads; {}", model.records.len(), model.reads.len(), pairs.describe());
+    for (kind, what) in &findings.0 {
+        println!("BROKEN: {kind}: {what}");
+    }
+    Ok(findings.0.is_empty())
 }
 
 fn run_seeds(args: &SeedArgs) -> anyhow::Result<bool> {

@@ -145,14 +145,12 @@ impl Session {
     }
 
     /// Notes a group's offsets in both topics, and returns them.
-    pub(super) async fn group_offsets(
-        &self,
-        group: &'static str,
-    ) -> anyhow::Result<Vec<GroupOffset>> {
+    pub(super) async fn group_offsets(&self, group: &str) -> anyhow::Result<Vec<GroupOffset>> {
         let (began, fetched) = (self.shared.tick(), self.client.groups().fetch(group, &[]).await?);
         let span = Span { began, ended: self.shared.tick() };
         let offsets = Vec::from_iter(fetched.into_iter().filter_map(|it| {
             let topic = TOPICS.iter().position(|name| *name == it.topic)?;
+            let group = group.to_owned();
             Some(GroupOffset { group, topic, partition: it.partition, offset: it.offset, span })
         }));
         self.shared.model.borrow_mut().group_offsets.extend(offsets.iter().cloned());

@@ -1,0 +1,31 @@
+"""The reference model of the whole product judges real nodes and clients for a minute."""
+
+import os
+import random
+
+import pytest
+
+import everything
+from cluster import BIN, Cluster, run
+
+pytestmark = pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
+
+
+def test_all_features_on_the_same_topics_obey_the_model(tmp_path):
+    seed = int(os.environ.get("QUIPU_SEED") or random.randrange(10**6))
+    print(f"the same choices: QUIPU_SEED={seed} make test-http ARGS=test_everything.py")
+    with Cluster(tmp_path) as cluster:
+        history = everything.run(cluster, seed, seconds=60)
+        history.save(tmp_path / "model.json")
+        print(cluster.run(BIN / "quipu-sim", "judge", tmp_path / "model.json"))
+    acknowledged = [it for it in history.model["appends"] if it["outcome"] == "Acknowledged"]
+    records = (history.model["records"][it["records"]["start"]] for it in acknowledged)
+    assert {it["features"][0] for it in records} >= {"Append", "Atomic", "KafkaTransaction"}
+    paths = {it["path"] for it in history.model["reads"] if it["records"]}
+    assert paths >= {"Fetch", "Filter", "KafkaCommitted", "KafkaUncommitted"}
+
+    # The model must object if a read has a record at another offset.
+    next(it for it in history.model["reads"][::-1] if it["records"])["records"][0]["offset"] += 1
+    history.save(tmp_path / "changed.json")
+    with pytest.raises(AssertionError, match="BROKEN"):
+        run(BIN / "quipu-sim", "judge", tmp_path / "changed.json")
