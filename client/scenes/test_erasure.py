@@ -1,5 +1,6 @@
 """An erasure and the copies that Quipu has made: letters, rules' states, rejections, snapshots."""
 
+import json
 import subprocess
 from contextlib import contextmanager
 
@@ -127,6 +128,23 @@ def test_a_rule_forgets_the_key_and_begins_it_anew(cluster, is_running):
     assert sums() == [("bob", 10), ("ada", 14)]
 
 
+def test_a_running_rule_leaves_no_tombstone_with_the_key(cluster):
+    topic = cluster.topic(1)
+    cluster.topic(1, f"{topic}-out")
+    append(cluster, topic, "ada", 1)
+    with running(cluster, topic):
+        until(lambda: has_applied(cluster, topic, "count"))
+        # Each of these follows a question for erasures, so ada's commit is no longer recent.
+        for n in (2, 3, 4):
+            append(cluster, topic, "bob", n)
+            until(lambda: has_applied(cluster, topic, "count"))
+        erase(cluster, topic, "ada")
+        append(cluster, topic, "bob", 5)
+        until(lambda: has_applied(cluster, topic, "count"))
+    keys = cluster.quipu("read", f"{topic}.state", "-f", "%k\n").split()
+    assert {it for it in keys if it.startswith("count")} == {"count/0/bob"}
+
+
 def test_a_snapshot_is_erased_with_its_events(cluster):
     topic, snapshots = cluster.topic(1), cluster.topic(1)
     quipu.Client(cluster.urls).append(topic, [NewEvent("t", {"n": 0})] * 100, key="ada")
@@ -165,6 +183,10 @@ def test_an_erased_key_is_a_new_aggregate(cluster, connect, flags):
     assert client.increment(topic, "ada") == 3
     assert [(it["version"], it["data"]) for it in client.load(topic, "ada")["events"]] == [(3, 1)]
     assert cluster.quipu("read", topic, "--key", "ada", "-f", "%v:%s") == "3:1"
+    history = cluster.call("GET", f"topics/{topic}/keys/ada/history")
+    assert '"version": 3' in json.dumps(history)
+    assert cluster.send("GET", f"topics/{topic}/keys/ada/diff", from_=0).status == 200
+    assert cluster.send("GET", f"topics/{topic}/keys/ada/diff", from_=1).status == 410
     with pytest.raises(quipu.QuipuError, match="erased up to version 2"):
         client.load(topic, "ada", after=1)
 
@@ -193,6 +215,7 @@ def test_a_writer_can_not_lock_the_readers_of_its_topic_out(secure):
     for operation in ("read", "write"):
         secure.quipu("acl", "add", "writer", operation, f"topic:{snapshots}")
     (token := secure.folder / "token").write_text(secure.quipu("token", "add", "writer"))
-    secure.quipu("--token-file", token, "state", topic, "--key", "ada", "--snapshots", snapshots)
+    state = f"quipu --token-file {token} state {topic} --key ada --snapshots {snapshots} 2>&1"
+    assert f"erasures don't reach topic {snapshots}" in secure.run("sh", "-c", state)
     assert secure.quipu("read", snapshots, "-f", "%o") == "0"
     assert "copies.of" not in secure.quipu("topic", "describe", snapshots, "-o", "json")

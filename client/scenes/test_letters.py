@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -156,6 +157,23 @@ def test_an_event_that_is_trimmed_during_its_attempts_gets_its_letter(cluster, c
         client.process(topic, 3, [1], group=topic, attempts=2, backoff=8)
         trimmed.result()
     assert letters(cluster, topic) == [(1, "failed", 2), (2, "waiting", 0)]
+
+
+def test_a_handler_waits_while_its_topic_is_deleted(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    append(cluster, topic, ada=[1])
+
+    def replace():
+        until(lambda: cluster.send("GET", f"groups/{topic}/offsets").json().get("offsets"))
+        cluster.quipu("topic", "rm", topic, "--yes")
+        # Longer than the handler needs to notice.
+        time.sleep(3)
+        append(cluster, cluster.topic(1, topic), ada=[2, 3])
+
+    with ThreadPoolExecutor() as threads:
+        replaced = threads.submit(replace)
+        assert data(client.process(topic, 2, [], group=topic))[-1] in (2, 3)
+        replaced.result()
 
 
 def test_a_long_or_binary_key_waits_behind_its_letter(cluster, connect):

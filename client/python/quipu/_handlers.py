@@ -115,7 +115,12 @@ class Processor(Member[Session]):
             while not self._stop.is_set():
                 try:
                     await self._serve_assignment()
-                except ReplacedError:
+                except (ReplacedError, NotFoundError) as error:
+                    # A topic is deleted before it is restored or created again.
+                    if isinstance(error, NotFoundError):
+                        if error.code != "UNKNOWN_TOPIC":
+                            raise
+                        warn(f"the handler waits for its topic: {error}")
                     self._failure, self._progress = None, {}
                     await self._tick()
                 except UnavailableError as error:

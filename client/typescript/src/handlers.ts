@@ -107,7 +107,10 @@ export class Processor<Data> {
   async run(): Promise<void> {
     const { signal } = this.#options;
     const startOver = async (error: unknown) => {
-      if (!(error instanceof ReplacedError)) throw error;
+      // A topic is deleted before it is restored or created again.
+      if (error instanceof NotFoundError && error.code === "UNKNOWN_TOPIC") {
+        this.transport.warn(`the handler waits for its topic: ${error.message}`);
+      } else if (!(error instanceof ReplacedError)) throw error;
       this.#progress.clear();
       [this.#failure, this.#halt] = [undefined, new AbortController()];
       await this.#pause(TICK_MS);

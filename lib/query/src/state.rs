@@ -19,8 +19,11 @@ pub struct KeyQuery {
     topic: String,
     key: Bytes,
     repository: Repository<Folded>,
-    /// Where an invalid time has decided the end of a state.
-    invalid_times: Vec<String>,
+    /// Its states keep their last event, also the empty one that follows an erasure.
+    of_history: Repository<Folded>,
+    snapshots: Option<String>,
+    /// Where an invalid time has decided the end of a state, and what erasures don't reach.
+    notes: Vec<String>,
 }
 
 /// A field that differs between two moments, with the last event that changed it.
@@ -55,9 +58,12 @@ impl KeyQuery {
         empty: Folded,
         snapshots: Option<String>,
     ) -> KeyQuery {
-        let repository = empty.repository(client, topic, snapshots);
+        let mut keeping = empty.clone();
+        keeping.keeps_event = true;
+        let of_history = keeping.repository(client, topic, None);
+        let repository = empty.repository(client, topic, snapshots.clone());
         let (client, topic) = (client.clone(), topic.to_owned());
-        KeyQuery { client, topic, key, repository, invalid_times: Vec::new() }
+        KeyQuery { client, topic, key, repository, of_history, snapshots, notes: Vec::new() }
     }
 
     /// The key's current version.
@@ -69,6 +75,14 @@ impl KeyQuery {
     pub async fn state(&mut self, at: Moment) -> Result<Loaded<Folded>, StateError> {
         let loaded = Box::pin(self.repository.load(self.key.clone(), at)).await?;
         self.check_reached(&loaded, at).await?;
+        if let Some(snapshots) = self.snapshots.as_ref().filter(|_| loaded.snapshot_version > 0) {
+            let (admin, topic) = (self.client.admin(), self.topic.as_str());
+            if let Err(error) = Box::pin(admin.declare_copies(snapshots, &[topic])).await {
+                self.notes.push(format!(
+                    "erasures don't reach topic {snapshots} until it has copies.of={topic}: {error}"
+                ));
+            }
+        }
         Ok(loaded)
     }
 
@@ -81,8 +95,14 @@ impl KeyQuery {
     ) -> Result<(), StateError> {
         loaded.state.keeps_event = true;
         let mut last = loaded.state.json.clone();
-        let mut compared = Ok(());
+        let (mut compared, mut version, mut erased) = (Ok(()), loaded.version, None);
+        // Versions are skipped where an erasure has emptied the state.
+        let mut reach = |next_after: u64, next: u64| {
+            erased = erased.or((version > 0 && version < next_after).then_some(next_after));
+            version = next;
+        };
         let applied = |event: &VersionedRecord, state: &Folded| {
+            reach(event.version - 1, event.version);
             let summary = state.last_event.as_ref().expect("the state keeps its event");
             if compared.is_ok() {
                 let changes = changes(&last, &state.json, state.path_bytes_max());
@@ -90,7 +110,11 @@ impl KeyQuery {
             }
             last.clone_from(&state.json);
         };
-        Box::pin(self.repository.advance(loaded, to, applied)).await?;
+        Box::pin(self.of_history.advance(loaded, to, applied)).await?;
+        reach(loaded.version, loaded.version);
+        if let Some(version) = erased {
+            return Err(RepositoryError::Read(ReadError::KeyGone { version }).into());
+        }
         compared?;
         self.check_reached(loaded, to).await
     }
@@ -134,7 +158,7 @@ impl KeyQuery {
     /// Describes the events and the rules that had no effect, or an unexpected one, on `loaded`.
     pub fn warnings(&self, loaded: &Loaded<Folded>) -> Vec<String> {
         let of_state = if loaded.version > 0 { loaded.state.warnings() } else { Vec::new() };
-        [self.invalid_times.clone(), of_state].concat()
+        [self.notes.clone(), of_state].concat()
     }
 
     /// Fails for an unknown key, and for a version that the key does not have.
@@ -150,7 +174,7 @@ impl KeyQuery {
         }
         if let Some(error) = &loaded.invalid_time_next {
             let (next, error) = (version + 1, cell(Some(&error.to_string())));
-            self.invalid_times.push(format!(
+            self.notes.push(format!(
                 "the state ends before version {next}: {error}, so its timestamp counts"
             ));
         }

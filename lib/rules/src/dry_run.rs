@@ -124,7 +124,7 @@ impl<'a> DryRun<'a> {
             // Offsets are not unique here: outputs don't follow the records that their topic has.
             let topic_id = &engine.progress.counts.read.to_string();
             engine.apply(Input { topic, topic_id, event: &event() }, time_ms);
-            engine.store.take_changes(|_, _| {});
+            engine.store.take_changes(|_, _, _| {});
         }
     }
 

@@ -33,7 +33,7 @@ impl Engine {
     /// The keys of the states that have an erased original.
     pub(crate) fn erased_states(&self, is_erased: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
         let has_erased = |(key, entry): &(&[u8], Entry<'_>)| {
-            of_state(&self.rule, key, entry).iter().any(|original| is_erased(original))
+            of_state(&self.rule, key, &entry.originals).iter().any(|original| is_erased(original))
         };
         self.store.entries().filter(has_erased).map(|(key, _)| key.to_vec()).collect()
     }
@@ -50,11 +50,11 @@ pub(super) fn of_input(rule: &Rule, input: Input<'_, '_>) -> Vec<u8> {
     key.map_or_else(Vec::new, |key| name(input.topic, key))
 }
 
-pub(crate) fn of_state(rule: &Rule, key: &[u8], entry: &Entry<'_>) -> Vec<Vec<u8>> {
+pub(crate) fn of_state(rule: &Rule, key: &[u8], packed: &[u8]) -> Vec<Vec<u8>> {
     let key = match (&rule.by, &rule.kind) {
         (By::Key, Kind::Window { .. }) => key.splitn(2, |byte| *byte == b'/').last().unwrap_or(key),
         (By::Key, _) => key,
-        _ => return unpack(&entry.originals).map(<[u8]>::to_vec).collect(),
+        _ => return unpack(packed).map(<[u8]>::to_vec).collect(),
     };
     rule.from.iter().map(|topic| name(topic, key)).collect()
 }

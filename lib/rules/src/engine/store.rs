@@ -90,7 +90,7 @@ impl Store {
         }
     }
 
-    /// Sets or removes an entry that is committed. Call it only while nothing is changed.
+    /// Sets or removes an entry that is committed. It must have no change.
     pub(crate) fn restore(&mut self, key: &[u8], entry: Option<Entry<'_>>) {
         let (at, _) = self.write(key, entry);
         self.settle(at);
@@ -109,15 +109,22 @@ impl Store {
         self.changed_bytes
     }
 
-    /// Visits the entries that have changed since the last call; `None` is a removed one.
-    pub(crate) fn take_changes(&mut self, mut visit: impl FnMut(&[u8], Option<Entry<'_>>)) {
+    /// Removes an entry of which the topic has no record any more, unless it has a change.
+    pub(crate) fn forget(&mut self, key: &[u8]) -> bool {
+        let is_committed = self.find(key).is_some_and(|at| !self.slots[at as usize].is_changed);
+        if is_committed {
+            self.restore(key, None);
+        }
+        is_committed
+    }
+
+    /// Visits the entries that have changed since the last call; `None` is a removed one. The flag
+    /// says that the entry must follow a tombstone.
+    pub(crate) fn take_changes(&mut self, mut visit: impl FnMut(&[u8], Option<Entry<'_>>, bool)) {
         self.changed_bytes = 0;
         for at in std::mem::take(&mut self.changed) {
             let slot = &self.slots[at as usize];
-            if slot.needs_tombstone && !slot.is_removed {
-                visit(slot.key(), None);
-            }
-            visit(slot.key(), slot.entry());
+            visit(slot.key(), slot.entry(), slot.needs_tombstone);
             self.settle(at);
         }
     }
@@ -199,13 +206,13 @@ mod tests {
                 store.touch(b"k");
             }
             let mut written = Vec::new();
-            store.take_changes(|_, entry| written.push(entry.is_some()));
+            store.take_changes(|_, _, needs_tombstone| written.push(needs_tombstone));
             written
         };
-        assert_eq!(commit(&[b"bob"], false), [true]);
-        assert_eq!(commit(&[b"bob"], false), [true]);
-        assert_eq!(commit(&[b"ada", b"ada"], false), [false, true]);
-        assert_eq!(commit(&[], true), [false, true]);
+        assert_eq!(commit(&[b"bob"], false), [false]);
+        assert_eq!(commit(&[b"bob"], false), [false]);
+        assert_eq!(commit(&[b"ada", b"ada"], false), [true]);
+        assert_eq!(commit(&[], true), [true]);
     }
 
     #[test]
@@ -218,7 +225,7 @@ mod tests {
             let due_ms = if due < 64 { NEVER } else { due.into() };
             match action {
                 0..8 => {
-                    store.take_changes(|key, entry| match entry {
+                    store.take_changes(|key, entry, _| match entry {
                         Some(it) => {
                             drop(committed.insert(key.into(), (it.due_ms, it.value.into())))
                         }

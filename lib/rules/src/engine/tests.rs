@@ -44,7 +44,7 @@ fn play(rule: &str, events: &[&str]) -> Vec<String> {
         engine.apply(Input { topic: "in", topic_id: "5c1f", event: &event }, time_ms);
 
         outputs.append(&mut engine.outputs);
-        engine.store.take_changes(|key, entry| {
+        engine.store.take_changes(|key, entry, _| {
             stored.insert(key.to_vec(), entry.map(|it| (it.due_ms, it.value.into_owned().into())));
         });
         engine = new(engine.progress);

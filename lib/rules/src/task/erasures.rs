@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
 use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::Task;
 use crate::error::RunError;
@@ -25,6 +26,32 @@ pub(super) struct Erased {
     is_incomplete: bool,
     /// The salt and the digests of the keys, by topic.
     digests: BTreeMap<Vec<u8>, (Bytes, BTreeSet<Bytes>)>,
+}
+
+/// What has happened since the task has asked for the last time but one. An erasure begins in the
+/// state's topic just before it begins in the input, so they may be in successive answers.
+#[derive(Default)]
+pub(super) struct Recent {
+    /// The hashes of the committed keys, before the last answer and after it.
+    committed: [Vec<u64>; 2],
+    /// The last answer had an erasure in the state's topic.
+    was_state_erased: bool,
+}
+
+impl Recent {
+    pub(super) fn note_commit(&mut self, key: &[u8]) {
+        self.committed[1].push(xxh3_64(key));
+    }
+
+    /// Takes an answer. If the nodes have erased in the state's topic, it returns the keys whose
+    /// commits may have overtaken that.
+    fn note_answer(&mut self, is_state_erased: bool) -> Option<BTreeSet<u64>> {
+        let is_erased = std::mem::replace(&mut self.was_state_erased, is_state_erased);
+        let hashes = || self.committed.iter().flatten().copied().collect();
+        let overtaking = (is_erased || is_state_erased).then(hashes);
+        self.committed = [std::mem::take(&mut self.committed[1]), Vec::new()];
+        overtaking
+    }
 }
 
 impl Erased {
@@ -59,7 +86,10 @@ impl Task<'_> {
         if inputs.peek().is_none() && !is_timer_due && !is_overdue {
             return Ok(());
         }
-        let Some(erased) = self.list_erasures().await? else { return Ok(()) };
+        let (erased, state) = (self.list_erasures().await?, self.context.rules.state_topic());
+        let has_state_topic = |erased: &Erased| erased.digests.contains_key(state.as_bytes());
+        let overtaking = self.recent.note_answer(erased.as_ref().is_some_and(has_state_topic));
+        let Some(erased) = erased else { return Ok(()) };
         if erased.is_incomplete && has_state && self.erasure_id.is_some() {
             let source = "an erasure may have changed its state".into();
             return Err(RunError::Cluster { source, may_pass: true });
@@ -67,7 +97,7 @@ impl Task<'_> {
         if !erased.is_empty() {
             inputs.refetch(|topic, key| erased.is_incomplete || erased.has(topic.as_bytes(), key));
         }
-        self.remove_erased(&erased, inputs).await
+        self.remove_erased(&erased, overtaking, inputs).await
     }
 
     /// `None` if the rule has no state, or the node can't tell.
@@ -92,11 +122,12 @@ impl Task<'_> {
         }))
     }
 
-    /// Removes the states of erased events. That also takes back a commit which has overtaken the
-    /// erasure in the state's topic.
+    /// Removes the states of erased events. A tombstone has the key, so it writes one only if the
+    /// topic may still have the state: `overtaking` has those keys, and `None` stands for all.
     pub(super) async fn remove_erased(
         &mut self,
         erased: &Erased,
+        overtaking: Option<BTreeSet<u64>>,
         inputs: &Inputs,
     ) -> Result<(), RunError> {
         if self.erasure_id.is_none() && matches!(self.engine.rule.by, By::Key) {
@@ -107,11 +138,29 @@ impl Task<'_> {
             }
         } else if self.erasure_id.is_some() && !erased.digests.is_empty() {
             for key in self.engine.erased_states(|original| erased.has_original(original)) {
-                self.engine.store.set(&key, None);
-                self.collect(inputs).await?;
+                let is_stored = overtaking.as_ref().is_none_or(|it| it.contains(&xxh3_64(&key)));
+                if is_stored || !self.engine.store.forget(&key) {
+                    self.engine.store.set(&key, None);
+                    self.collect(inputs).await?;
+                }
             }
         }
         self.erasure_id = Some(erased.id_last);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_commit_may_overtake_an_erasure_until_the_second_answer_after_it() {
+        let mut recent = Recent::default();
+        recent.note_commit(b"old");
+        assert_eq!([recent.note_answer(false), recent.note_answer(false)], [None, None]);
+        recent.note_commit(b"new");
+        let new = Some(BTreeSet::from([xxh3_64(b"new")]));
+        assert_eq!([true, false, false].map(|it| recent.note_answer(it)), [new.clone(), new, None]);
     }
 }

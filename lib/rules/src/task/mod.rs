@@ -18,6 +18,7 @@ use quipu_client::{
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::erasures::Recent;
 use crate::checkpoint::{Checkpoint, Resume, Versioned, task_key};
 use crate::engine::Engine;
 use crate::engine::originals::{self, COPY_OF};
@@ -58,6 +59,7 @@ pub(crate) struct Task<'a> {
     /// As in its checkpoint, and when the task has last asked for erasures.
     erasure_id: Option<u64>,
     erasures_at: Instant,
+    recent: Recent,
     outputs: Outputs,
     /// Its outputs can go to more partitions than a transaction may have.
     is_wide: bool,
@@ -200,6 +202,7 @@ impl Task<'_> {
             committed_at: Instant::now(),
             erasure_id: checkpoint.erasure_id,
             erasures_at: Instant::now(),
+            recent: Recent::default(),
             outputs: Outputs::default(),
             is_wide: counts.sum::<usize>() > PARTITIONS_FULL,
             suspect_count,
@@ -215,7 +218,7 @@ impl Task<'_> {
         }
         let inputs = Inputs::new(client.clone(), starts, Order::of(rule));
         if let Some(erased) = erased {
-            Box::pin(task.remove_erased(&erased, &inputs)).await?;
+            Box::pin(task.remove_erased(&erased, None, &inputs)).await?;
         }
         if is_restored {
             // At once, because a seek is ignored for as long as the checkpoint names an ancestor.
@@ -326,23 +329,29 @@ impl Task<'_> {
             drop(self.context.client.append_atomic(with(outputs, AtomicAppend::new())).await);
         }
         let (topic, mut changes) = (self.context.rules.state_topic(), Vec::new());
-        self.engine.store.take_changes(|key, entry| {
+        self.engine.store.take_changes(|key, entry, needs_tombstone| {
             #[cfg(quipu_zoo)]
             if entry.is_none() && is_planted("rule-state-stays") {
                 return;
             }
-            let due_ms = entry.as_ref().map(|entry| entry.due_ms).filter(|due_ms| *due_ms != NEVER);
-            let originals = entry.iter().flat_map(|entry| originals::of_state(&rule, key, entry));
-            let mut headers = Vec::from_iter(due_ms.map(|it| Header::new(DUE, it.to_string())));
-            headers.extend(originals.map(|original| Header::new(COPY_OF, original)));
-            changes.push(ProduceRecord {
+            self.recent.note_commit(key);
+            let tombstone = ProduceRecord {
                 topic: topic.clone(),
                 partition: Some(self.slot),
                 key: Some([self.key.as_bytes(), b"/", key].concat().into()),
-                value: entry.map(|entry| entry.value.into_owned().into()),
-                headers,
+                value: None,
+                headers: Vec::new(),
                 timestamp_ms: None,
-            });
+            };
+            changes.extend(needs_tombstone.then(|| tombstone.clone()));
+            let due_ms = entry.as_ref().map(|entry| entry.due_ms).filter(|due_ms| *due_ms != NEVER);
+            let mut headers = Vec::from_iter(due_ms.map(|it| Header::new(DUE, it.to_string())));
+            // A tombstone has the key too.
+            let packed = entry.as_ref().map_or(&[][..], |entry| &entry.originals);
+            let originals = originals::of_state(&rule, key, packed).into_iter();
+            headers.extend(originals.map(|original| Header::new(COPY_OF, original)));
+            let value = entry.map(|entry| entry.value.into_owned().into());
+            changes.push(ProduceRecord { value, headers, ..tombstone });
         });
         let mut rest = with(changes, AtomicAppend::new());
         if !moved.is_empty() {

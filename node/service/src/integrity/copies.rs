@@ -99,8 +99,9 @@ pub(super) fn unreached(
     holders: &BTreeSet<&TopicName>,
     is_visible: impl Fn(&TopicName) -> bool,
 ) -> Vec<String> {
-    let mut found = BTreeSet::new();
-    for (name, record) in metadata.topics().iter().filter(|(name, _)| is_visible(name)) {
+    let (mut shown, mut hidden) = (BTreeSet::new(), BTreeSet::new());
+    for (name, record) in metadata.topics() {
+        let found = if is_visible(name) { &mut shown } else { &mut hidden };
         let is_reached = |origin: &&str| holders.iter().any(|holder| holder.as_str() == *origin);
         if let Some(origin) = record.config.origins().find(is_reached) {
             found.insert(format!("topic {name} has copies of the copies in {origin}"));
@@ -114,8 +115,9 @@ pub(super) fn unreached(
             ));
         }
     }
-    let more = found.len().checked_sub(UNREACHED_MAX).filter(|count| *count > 0);
-    found.into_iter().take(UNREACHED_MAX).chain(more.map(|count| format!("{count} more"))).collect()
+    let count = shown.len().saturating_sub(UNREACHED_MAX) + hidden.difference(&shown).count();
+    let more = format!("{count} more, beyond this list or in topics that you may not describe");
+    shown.into_iter().take(UNREACHED_MAX).chain((count > 0).then_some(more)).collect()
 }
 
 /// Whether handlers or runners of rules keep their copies in a topic of this name.
