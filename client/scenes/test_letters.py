@@ -146,8 +146,12 @@ def test_an_event_that_is_trimmed_during_its_attempts_gets_its_letter(cluster, c
     client, topic = connect(), cluster.topic(1)
     append(cluster, topic, ada=[1, 2], bob=[3], eve=[4])
 
+    def has_handled_others():
+        offsets = cluster.send("GET", f"groups/{topic}/offsets").json().get("offsets", [])
+        return any(it.get("metadata") for it in offsets)
+
     def trim_and_end():
-        until(lambda: cluster.send("GET", f"groups/{topic}/offsets").json().get("offsets"))
+        until(has_handled_others)
         cluster.quipu("partition", "trim", topic, 0, "--before", "end", "--yes")
         until(lambda: len(letters(cluster, topic)) == 2)
         append(cluster, topic, bob=[5])

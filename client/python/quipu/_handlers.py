@@ -168,8 +168,13 @@ class Processor(Member[Session]):
                 await self._commit_finished()
                 if members_of(await self._describe()) != members:
                     break
-                if await self._heartbeat() != committer:
-                    break
+                try:
+                    if await self._heartbeat() != committer:
+                        break
+                except QuipuError as error:
+                    # Retention may pass events that the member has read and not finished.
+                    if error.code != "OFFSET_OUT_OF_RANGE":
+                        raise
         finally:
             self._halted.set()
             reader.cancel()

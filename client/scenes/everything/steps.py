@@ -142,7 +142,13 @@ class Operator:
 
     def delete(self, topic):
         self.history.end(self.history.lives[topic]["span"])
-        self.cluster.quipu("topic", "rm", TOPICS[topic], "--yes")
+
+        def is_deleted():
+            # Under load, the wait for the backup may outlast a call.
+            self.cluster.send("DELETE", f"topics/{TOPICS[topic]}")
+            return self.cluster.send("GET", f"topics/{TOPICS[topic]}").status == 404
+
+        until(is_deleted)
 
     def replace(self, topic):
         self.delete(topic)

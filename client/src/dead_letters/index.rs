@@ -22,7 +22,7 @@ pub use super::known::{Backlog, Next, Sequence};
 
 /// A member goes on without a mark that takes longer, so that a full disk stops no handler.
 const MARK_WITHIN: Duration = Duration::from_secs(2);
-/// The same limit for the calls about erasures, which are made again later or are only a precaution.
+/// The same limit for the calls about erasures, which are repeated later or only a precaution.
 const CHECK_WITHIN: Duration = Duration::from_secs(2);
 /// An erasure leaves no tombstones, so an index with letters asks for erasures this often.
 const ERASURES_EVERY: Duration = Duration::from_secs(1);

@@ -163,7 +163,7 @@ export class Processor<Data> {
         if (this.#failure || this.#letters.isReplaced || signal?.aborted) break;
         await this.#commitFinished();
         if (membersOf(await this.#describe()) !== members) break;
-        if (await hasChanged()) break;
+        if (await hasChanged().catch(unlessDeleted)) break;
       }
     } finally {
       signal?.removeEventListener("abort", halt);
@@ -393,4 +393,10 @@ function membersOf({ members, partitions }: GroupJson): string {
 function sizeOf(value: unknown): number {
   if (typeof value !== "object" || !value) return typeof value === "string" ? value.length : 8;
   return Object.values(value).reduce((sum: number, it) => sum + 8 + sizeOf(it), 0);
+}
+
+/** Retention may pass events that the member has read and not finished. */
+function unlessDeleted(error: unknown): false {
+  if (error instanceof QuipuError && error.code === "OFFSET_OUT_OF_RANGE") return false;
+  throw error;
 }

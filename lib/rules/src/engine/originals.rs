@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use crate::Rules;
 
-    /// Applies events, each `TOPIC KEY DATA`. Returns the states that the original's erasure removes.
+    /// Applies events, each `TOPIC KEY DATA`. Returns the states that have this original.
     fn erased(rule: &str, events: &[&str], original: &str) -> Vec<String> {
         let file = format!("name='t'\n[rules.r]\nfrom=['a','b']\nto='out'\n{rule}");
         let rule = Rules::parse(&file).unwrap().rules[0].clone();
@@ -108,7 +108,8 @@ mod tests {
 
     #[test]
     fn a_state_by_key_belongs_to_that_key_in_each_topic() {
-        let (events, window) = (["a x/y {}", "a z {}"], "window='1h'\nfold='n += 1'");
+        let (events, window) =
+            (["a x/y {}", "a z {}"], "window='1h'\nlateness='0s'\nfold='n += 1'");
         assert_eq!(erased("once_per='1h'", &events, "b/x/y"), ["x/y"]);
         assert_eq!(erased(window, &events, "a/x/y"), ["0/x/y"]);
         assert_eq!(erased(window, &events, "c/x/y"), [""; 0]);
@@ -151,7 +152,7 @@ mod tests {
 
     #[test]
     fn a_fold_by_a_value_belongs_to_no_key() {
-        let rule = "by='data.city'\nwindow='1h'\nfold='n += 1'";
+        let rule = "by='data.city'\nwindow='1h'\nlateness='0s'\nfold='n += 1'";
         assert_eq!(erased(rule, &[r#"a ada {"city":"Rome"}"#], "a/ada"), [""; 0]);
     }
 }

@@ -113,7 +113,7 @@ pub(super) struct StepQuery {
     /// The next offset that the member reads in the partition.
     position: u64,
     in_order: bool,
-    /// The first event as it was read. Send it after OFFSET_OUT_OF_RANGE, when retention has deleted it.
+    /// The first event as it was read. Send it after OFFSET_OUT_OF_RANGE: retention has deleted it.
     #[schema(value_type = Option<Object>)]
     event: Option<Box<RawValue>>,
 }
@@ -150,7 +150,7 @@ pub(super) struct HandlerResult {
     origin: Option<String>,
     /// Without it the event is handled, and its letter is removed.
     failure: Option<HandlerFailure>,
-    /// The event as it was read. Send it after OFFSET_OUT_OF_RANGE, when retention has deleted it.
+    /// The event as it was read. Send it after OFFSET_OUT_OF_RANGE: retention has deleted it.
     #[schema(value_type = Option<Object>)]
     event: Option<Box<RawValue>>,
 }
