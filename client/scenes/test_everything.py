@@ -24,8 +24,10 @@ def test_all_features_on_the_same_topics_obey_the_model(tmp_path):
     paths = {it["path"] for it in history.model["reads"] if it["records"]}
     assert paths >= {"Fetch", "Filter", "KafkaCommitted", "KafkaUncommitted"}
 
-    # The model must object if a read has a record at another offset.
-    next(it for it in history.model["reads"][::-1] if it["records"])["records"][0]["offset"] += 1
+    # The model must object if a read has its records at other offsets.
+    for read in [it for it in history.model["reads"] if it["path"] == "Fetch"][::2]:
+        for record in read["records"]:
+            record["offset"] += 1
     history.save(tmp_path / "changed.json")
     with pytest.raises(AssertionError, match="BROKEN"):
         run(BIN / "quipu-sim", "judge", tmp_path / "changed.json")
