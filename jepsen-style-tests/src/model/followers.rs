@@ -100,18 +100,14 @@ pub(super) fn check_handler(log: &Log<'_>, findings: &mut Findings) {
             // What a later read has was there when the group passed it.
             let records =
                 next_fetch(log, partition, audit.span.ended).into_iter().flat_map(|it| &it.records);
-            let kept = BTreeSet::from_iter(records.clone().map(|it| it.number));
-            // After a seek, a letter whose record is gone has no turn, and still holds its key.
-            let holds = |number| {
-                failed.contains(&number)
-                    || (audit.letters.contains(&number) && !kept.contains(&number))
-            };
             for &Seen { number, offset, .. } in records.filter(|it| it.offset < end) {
                 let mut of_key = log.of_key(model.records[number].key);
                 let kind = match (handled.contains(&number), audit.letters.contains(&number)) {
                     (true, _) => continue,
                     (false, false) => "handler-skipped-record",
-                    _ if of_key.any(|(it, at)| holds(it) && at.offset <= Some(offset)) => {
+                    _ if of_key
+                        .any(|(it, at)| failed.contains(&it) && at.offset <= Some(offset)) =>
+                    {
                         continue;
                     }
                     _ if seek.is_some() => "letter-skipped-after-seek",

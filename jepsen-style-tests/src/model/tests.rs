@@ -257,18 +257,6 @@ fn a_restore_keeps_what_was_backed_up_and_what_was_erased_stays_erased() {
 }
 
 #[test]
-fn after_a_seek_a_letter_whose_record_is_gone_still_holds_its_key() {
-    let mut history = History::with(&[F::Compaction]);
-    let both = [1, 1].map(|key| history.append(key));
-    history.call(both[0], false);
-    let at = history.span().ended;
-    history.model.seeks.push((0, at));
-    history.audit(&both);
-    history.read(F::Fetch, &both[1..]);
-    history.assert_right();
-}
-
-#[test]
 fn a_record_waits_behind_a_letter_of_its_own_life_until_a_seek() {
     let mut history = History::with(&[]);
     let both = [1, 1].map(|key| history.append(key));
