@@ -41,12 +41,18 @@ class Http:
         return [event for page in pages for event in page["events"]]
 
     def load(self, topic, key, after=0):
-        try:
-            return self.call("GET", f"topics/{topic}/keys/{key}/events", after=after, limit=10_000)
-        except quipu.QuipuError as error:
-            if not error.problem.get("erased"):
-                raise
-            return self.load(topic, key, error.problem["version"])
+        """A page may end at any event, also below its limit."""
+        events, page = [], {"more": True}
+        while page["more"]:
+            try:
+                path = f"topics/{topic}/keys/{key}/events"
+                page = self.call("GET", path, after=after + len(events), limit=5)
+            except quipu.QuipuError as error:
+                if not error.problem.get("erased"):
+                    raise
+                return self.load(topic, key, error.problem["version"])
+            events += page["events"]
+        return {"events": events, "version": page["version"]}
 
     def get(self, id, topics):
         return self.call("GET", "events", id=id, topics=topics[0])["events"]

@@ -32,7 +32,9 @@ pub(super) fn check(log: &Log<'_>, findings: &mut Findings) {
             }
             if let Some(kind) = fates[&number].objection(log, read, entry) {
                 findings.add(kind, || {
-                    format!("{} lacks {}: {entry:?}", read.describe(), log.model.describe(number))
+                    let record = log.model.describe(number);
+                    let found = Vec::from_iter(read.records.iter().map(|it| it.offset));
+                    format!("{} lacks {record}: {entry:?}; it has {found:?}", read.describe())
                 });
             } else {
                 let since = removals.entry(number).or_insert(NEVER);
