@@ -1,5 +1,6 @@
 //! The programs behind the topics: a handler that fails on some records, rules, and a copier.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use quipu_client::{
     AfterFailure, CommitMode, ConsumedRecord, GroupConfig, HandlerConfig, HandlerError, ReadError,
 };
 use quipu_rules::{Rules, RunOptions};
+use tokio::time::sleep;
 
 use super::records::{batch, number_of, secret_in};
 use super::write::is_refusal;
@@ -106,9 +108,25 @@ impl Session {
             session_timeout: SESSION_TIMEOUT,
             report: Arc::new(move |line| drop(sender.try_send(line.to_owned()))),
         };
-        let run = quipu_rules::run(self.client.clone(), rules, options, std::future::pending());
+        let has_started = Cell::new(false);
+        let run = async {
+            loop {
+                let (client, stop) = (self.client.clone(), std::future::pending());
+                let run = quipu_rules::run(client, rules.clone(), options.clone(), stop);
+                match run.boxed_local().await {
+                    // It does not start while the operator replaces a topic.
+                    Err(error)
+                        if !has_started.get() && error.to_string().contains("no topic all-") =>
+                    {
+                        sleep(Duration::from_millis(300)).await;
+                    }
+                    ended => return ended,
+                }
+            }
+        };
         let note_lines = async {
             while let Some(line) = lines.recv().await {
+                has_started.set(true);
                 self.shared.note(line);
             }
         };

@@ -181,7 +181,9 @@ impl Session {
     }
 
     fn brokers(&self, topic: &str) -> Brokers {
-        let (kafka, name) = (self.worker.kafka.clone(), &self.worker.process);
+        let (mut kafka, name) = (self.worker.kafka.clone(), &self.worker.process);
+        // A client that asks only once must not always begin with a node that was removed.
+        self.worker.rng.clone().shuffle(&mut kafka.addresses);
         Brokers::new(kafka.network, name, kafka.addresses, topic, Duration::from_secs(2))
     }
 
