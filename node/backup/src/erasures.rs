@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use node_core::ids::TopicName;
-use node_core::metadata::{MetadataState, salt_of_name};
+use node_core::metadata::{MetadataState, salt_of_copies, salt_of_name};
 use node_core::zoo::{self, Bug};
 use quipu_proto::peer::v1::{ErasedKey, Manifest, RestorePlan};
 
@@ -51,7 +51,8 @@ pub fn add_erasures(plan: &mut RestorePlan, metadata: &MetadataState, keys: &[Er
         let is_later = |key: &&&ErasedKey| {
             !is_own(key) || (key.id > metadata.erasure_id_last() && !reached.contains(&key.id))
         };
-        for salt in record.names(name).into_iter().map(salt_of_name) {
+        let of_names = record.names(name).into_iter().map(salt_of_name);
+        for salt in of_names.chain(record.config.origins().map(salt_of_copies)) {
             let named = by_salt.get(&(&salt.0.as_bytes()[..], true)).into_iter().flatten();
             topic.erasures_by_name.extend(named.filter(is_later).map(|key| (*key).clone()));
         }

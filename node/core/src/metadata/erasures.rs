@@ -15,6 +15,9 @@ use crate::limits::{ERASED_KEYS_UNRECORDED_MAX, ERASURES_DONE_MAX, ERASURES_OPEN
 use crate::partition::KeyDigest;
 
 /// By id, which counts from 1. The newest one is never forgotten.
+/// Two for each name that a topic has or had.
+const NAMES_MAX: usize = 2 * (GROUPS_MAX + 1);
+
 pub type Erasures = BTreeMap<u64, Arc<Erasure>>;
 
 /// A request to erase a key.
@@ -46,7 +49,8 @@ pub struct Erasure {
 pub struct EraseRelatives {
     /// One for each, in their order. The command is refused if they have changed.
     pub requests: Vec<Erase>,
-    /// The key's digest for each name of the first topic, with the [salt](super::salt_of_name).
+    /// The key's digest for each name of the first topic, with the [salt](super::salt_of_name), and
+    /// likewise that of its [copies](super::salt_of_copies).
     pub names: Vec<(TopicId, KeyDigest)>,
 }
 
@@ -249,7 +253,7 @@ impl Erase {
 impl EraseRelatives {
     pub(super) fn write(&self, writer: &mut Writer) {
         writer.list(&self.requests, GROUPS_MAX, |writer, request| request.write(writer));
-        writer.list(&self.names, GROUPS_MAX + 1, |writer, (salt, digest)| {
+        writer.list(&self.names, NAMES_MAX, |writer, (salt, digest)| {
             salt.write(writer);
             writer.raw(&digest.0);
         });
@@ -258,7 +262,7 @@ impl EraseRelatives {
     pub(super) fn read(reader: &mut Reader) -> Result<EraseRelatives, DecodeError> {
         let name = |reader: &mut Reader| Ok((TopicId::read(reader)?, KeyDigest(reader.array()?)));
         let requests = reader.list(GROUPS_MAX, 56, Erase::read)?;
-        Ok(EraseRelatives { requests, names: reader.list(GROUPS_MAX + 1, 32, name)? })
+        Ok(EraseRelatives { requests, names: reader.list(NAMES_MAX, 32, name)? })
     }
 }
 

@@ -103,7 +103,8 @@ impl MetadataState {
     /// topic itself is the first; empty if there is none.
     #[must_use]
     pub fn relatives(&self, name: &TopicName) -> Vec<(&TopicName, &TopicRecord)> {
-        let Some(own) = self.topics.get_key_value(name) else { return Vec::new() };
+        let own = self.topics.get_key_value(name).or_else(|| self.hidden.get_key_value(name));
+        let Some(own) = own else { return Vec::new() };
         let names = own.1.names(name);
         let others = self.all_topics().filter(|(other, topic)| {
             *other != name
@@ -117,6 +118,12 @@ impl MetadataState {
 #[must_use]
 pub fn salt_of_name(name: &TopicName) -> TopicId {
     TopicId(derived_uuid(&[b"topic name", name.as_str().as_bytes()]))
+}
+
+/// The same for the copies of their events, in all topics that have this name in `copies.of`.
+#[must_use]
+pub fn salt_of_copies(name: &str) -> TopicId {
+    TopicId(derived_uuid(&[b"copies of", name.as_bytes()]))
 }
 
 /// The same on every replica.

@@ -45,7 +45,7 @@ use bytes::Bytes;
 pub use self::backup::{BackupChange, BackupCommand, BackupRecord, Job, JobState, Source};
 pub use self::command::{Bootstrap, MetadataCommand, NodeSpec, RegisterNode};
 pub use self::erasures::{Erase, EraseRelatives, ErasedKey, Erasure, ErasureReport, Erasures};
-pub use self::lineage::{Ancestor, Lineage, salt_of_name};
+pub use self::lineage::{Ancestor, Lineage, salt_of_copies, salt_of_name};
 pub use self::listeners::MoreAddresses;
 pub use self::membership::{NodeState, PlaceGroup, PlacementError};
 pub use self::moves::Move;

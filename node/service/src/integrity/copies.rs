@@ -82,7 +82,7 @@ pub(super) fn to_erase(
     let names = relatives.iter().flat_map(|(name, record)| record.names(name));
     let names = BTreeSet::from_iter(names.map(TopicName::as_str));
     let (mut reached, mut found) = (BTreeSet::new(), Vec::new());
-    for (holder, record) in metadata.topics() {
+    for (holder, record) in metadata.all_topics() {
         for origin in record.config.origins().filter(|origin| names.contains(origin)) {
             if !reached.contains(&(holder, origin)) {
                 reached.extend(metadata.relatives(holder).iter().map(|(name, _)| (*name, origin)));

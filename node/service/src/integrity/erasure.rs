@@ -9,9 +9,10 @@ use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
 use node_core::ids::TopicName;
 use node_core::metadata::{
-    Erase, EraseRelatives, MetadataCommand, MetadataOutcome, MetadataState, salt_of_name,
+    Erase, EraseRelatives, MetadataCommand, MetadataOutcome, MetadataState, salt_of_copies,
+    salt_of_name,
 };
-use node_core::partition::KeyDigest;
+use node_core::partition::{KeyDigest, key_of_copies};
 use quipu_proto::v1::{self, ErrorCode};
 use tokio::time::{Instant, sleep};
 
@@ -146,25 +147,32 @@ impl Eraser<'_> {
         is_original: bool,
     ) -> ApiResult<Begun> {
         loop {
-            if !self.metadata.topics().contains_key(topic) {
+            // Copies are also erased in a topic that is being restored.
+            let serves = self.metadata.topics().contains_key(topic);
+            if !serves && (is_original || self.metadata.any_topic(topic).is_none()) {
                 return Err(ApiError::unknown_topic(topic.as_str()));
             }
             if is_original {
                 self.allow_relatives(topic)?;
             }
-            let (command, requests) = self.command(topic, key);
+            let (command, requests) = self.command(topic, key, is_original);
             match propose(&self.node, command, Repeat::Harmless, self.deadline).await? {
                 MetadataOutcome::ErasureBegun { id } => return Ok((id..).zip(requests).collect()),
                 MetadataOutcome::SettingsStale if Instant::now() < self.deadline => {}
                 MetadataOutcome::SettingsStale => return Err(ApiError::too_late("the erasure")),
                 refused => return Err(ApiError::of_outcome(refused, topic.as_str())),
             }
-            self.metadata = metadata_with(&self.node, topic, self.deadline).await?;
+            self.metadata = route::fresh_metadata(&self.node, self.deadline).await?;
         }
     }
 
     /// Also returns its request for each topic that it reaches; that of `topic` is the first.
-    fn command(&self, topic: &TopicName, key: &[u8]) -> (MetadataCommand, Vec<Erase>) {
+    fn command(
+        &self,
+        topic: &TopicName,
+        key: &[u8],
+        is_original: bool,
+    ) -> (MetadataCommand, Vec<Erase>) {
         let (metadata, relatives) = (&self.metadata, self.metadata.relatives(topic));
         let requests = Vec::from_iter(relatives.iter().map(|(name, record)| Erase {
             topic: (*name).clone(),
@@ -177,8 +185,14 @@ impl Eraser<'_> {
         if metadata.level() < FeatureLevel::BACKUP_RECORD {
             return (MetadataCommand::Erase(requests[0].clone()), requests);
         }
-        let salts = relatives[0].1.names(topic).into_iter().map(salt_of_name);
-        let names = salts.map(|salt| (salt, KeyDigest::of(salt, key))).collect();
+        let mut names = Vec::new();
+        for name in relatives[0].1.names(topic) {
+            let (own, of_copies) = (salt_of_name(name), salt_of_copies(name.as_str()));
+            names.push((own, KeyDigest::of(own, key)));
+            // For a topic with copies that is deleted now, and restored later.
+            let copies = key_of_copies(name.as_str().as_bytes(), key);
+            names.extend(is_original.then(|| (of_copies, KeyDigest::of(of_copies, &copies))));
+        }
         let command = EraseRelatives { requests: requests.clone(), names };
         (MetadataCommand::EraseRelatives(command), requests)
     }
