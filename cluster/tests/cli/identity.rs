@@ -155,6 +155,37 @@ fn a_running_rule_and_reader_go_on_at_the_first_offset_that_a_restore_has_lost()
 }
 
 #[test]
+fn a_rule_skips_nothing_of_a_new_topic_to_which_its_last_commit_has_come_late() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, runner) = with_rules(folder.path());
+    append(&local, "orders", "a:1 a:2");
+    copies(&local, 2);
+    drop(runner);
+    local.succeed(&words("topic rm orders --yes"), "");
+    local.succeed(&words("topic create orders"), "");
+    append(&local, "orders", "a:3 a:4 a:5");
+    local.succeed(&words("group seek shop.copied --topic orders --to 2"), "");
+    let _runner = run_rules(&local, folder.path());
+    until(|| read(&local, "copies", "%s").ends_with('5'));
+    assert_eq!(read(&local, "copies", "%s"), "12345");
+}
+
+#[test]
+fn an_erasure_reaches_the_letters_in_a_topic_that_is_restored_later() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = with_backup(folder.path());
+    local.succeed(&words("topic create orders"), "");
+    append(&local, "orders", "ada:street-1 bob:street-2");
+    local.succeed(&words("consume orders -g g --idle-exit 3s --attempts 1 --exec false"), "");
+    let moment = back_up(&local);
+    local.succeed(&words("topic rm g.dead-letters --yes"), "");
+    local.succeed(&words("erase orders --key ada --yes"), "");
+    local.succeed(&["restore", "--topic", "g.dead-letters", "--at", &moment], "");
+    let letters = read(&local, "g.dead-letters", "%s\n");
+    assert_eq!(["street-1", "street-2"].map(|it| letters.contains(it)), [false, true]);
+}
+
+#[test]
 fn an_output_that_a_restore_repeats_has_the_same_id() {
     let (folder, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let (local, runner) = with_rules(folder.path());

@@ -79,6 +79,25 @@ impl Checkpoint {
         self.offsets.get(&offset_key(topic_id, partition)).copied()
     }
 
+    /// Whether the task has had this offset in a deleted topic, and has none in `lineage` yet. Its
+    /// last commit may have reached the group after that topic was created again.
+    pub(crate) fn is_of_deleted(
+        &self,
+        inputs: &[&Lineage],
+        lineage: &Lineage,
+        (partition, offset): (u32, u64),
+    ) -> bool {
+        let keys = |it: &Lineage| {
+            Vec::from_iter(it.ends(partition).map(|(id, _)| offset_key(id, partition)))
+        };
+        let is_live = |key| inputs.iter().any(|input| keys(input).contains(key));
+        let suffix = offset_key("", partition);
+        let mut equal =
+            self.offsets.iter().filter(|(key, it)| **it == offset && key.ends_with(&suffix));
+        !keys(lineage).iter().any(|key| self.offsets.contains_key(key))
+            && equal.any(|(key, _)| !is_live(key))
+    }
+
     /// `committed` is the offset of the rule's group.
     pub(crate) fn resume(
         &self,
@@ -215,6 +234,18 @@ mod tests {
             );
         }
         assert_eq!(checkpoint.resume(&Lineage::new("other", Vec::new()), 0, None), Resume::Start);
+    }
+
+    #[test]
+    fn an_offset_that_the_task_had_in_a_deleted_topic_is_told_from_a_seek() {
+        let [old, new] = ["old", "new"].map(|id| Lineage::new(id, Vec::new()));
+        let checkpoint = at(&old, 84);
+        let is_late = |inputs: &[_], place| checkpoint.is_of_deleted(inputs, &new, place);
+        assert!(is_late(&[&new], (0, 84)));
+        assert!(!is_late(&[&new], (0, 83)) && !is_late(&[&new], (1, 84)));
+        assert!(!is_late(&[&old, &new], (0, 84)), "that is the offset of another input");
+        let restored = restored("new", 90);
+        assert!(!checkpoint.is_of_deleted(&[&restored], &restored, (0, 84)));
     }
 
     #[test]

@@ -156,12 +156,18 @@ impl Task<'_> {
         // AFTER the offsets were read, which apply to whichever topic has the name.
         Box::pin(topics.check_inputs(client, rule)).await?;
         let (mut starts, mut ahead, mut is_restored) = (Vec::new(), Vec::new(), false);
+        let lineages = Vec::from_iter(rule.from.iter().map(|it| &topics.get(it).lineage));
         for TopicPartition { topic, partition } in partitions {
             let lineage = &topics.get(&topic).lineage;
             let group_offset = offset_in(&committed, &topic, partition);
-            let offset = match checkpoint.resume(lineage, partition, group_offset) {
+            let is_own = |it: &u64| !checkpoint.is_of_deleted(&lineages, lineage, (partition, *it));
+            let offset = match checkpoint.resume(lineage, partition, group_offset.filter(is_own)) {
                 Resume::Start => {
-                    client.list_offsets(&topic, partition, context.start(rule)).await?.offset
+                    let start = client.list_offsets(&topic, partition, context.start(rule)).await?;
+                    if group_offset > Some(start.offset) {
+                        ahead.push(GroupOffset::new(&topic, partition, start.offset));
+                    }
+                    start.offset
                 }
                 Resume::At(offset) => offset,
                 Resume::Rewound(offset) => {

@@ -77,12 +77,12 @@ impl ClusterNode {
         measured
     }
 
-    /// The index of the first query that is certainly beyond its partition's end, and that end.
-    pub async fn beyond_end(
+    /// The indexes of the queries that may be beyond their partitions' ends, with those if known.
+    pub async fn beyond_ends(
         &self,
         queries: &[PositionQuery],
         deadline: Instant,
-    ) -> Option<(usize, MeasuredPosition)> {
+    ) -> Vec<(usize, Option<MeasuredPosition>)> {
         let is_below = |query: &PositionQuery| {
             let end = self
                 .registry
@@ -94,10 +94,10 @@ impl ClusterNode {
         let open: Vec<usize> = (0..queries.len()).filter(|at| !is_below(&queries[*at])).collect();
         let wanted: Vec<PositionQuery> = open.iter().map(|at| queries[*at]).collect();
         let measured = self.measure(&wanted, deadline).boxed().await;
-        open.into_iter().zip(measured).find_map(|(at, measured)| {
-            let measured = measured?;
-            (queries[at].offset? > measured.high_watermark).then_some((at, measured))
-        })
+        let may_be_beyond = |(at, measured): &(usize, Option<MeasuredPosition>)| {
+            queries[*at].offset > Some(measured.map_or(0, |it| it.high_watermark))
+        };
+        open.into_iter().zip(measured).filter(may_be_beyond).collect()
     }
 
     async fn measure_one(

@@ -1,14 +1,12 @@
-//! Computes consumer lag from the partitions' high watermarks, and rejects commits beyond them.
+//! Computes consumer lag from the partitions' high watermarks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use node_core::groups::GroupTable;
 use node_core::groups::classic::{ClassicGroup, ClassicMember};
-use node_core::groups::{CommitOffsets, GroupTable, OffsetCommit};
 use node_core::ids::{GroupName, MemberId, TopicName};
-use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
-use crate::error::ApiError;
 use node_replica::cluster_node::{ClusterNode, MeasuredPosition, PositionQuery};
 use node_runtime::limits;
 
@@ -106,39 +104,4 @@ pub(super) async fn lags(
             Lag { topic, partition, offset, owner, measured }
         })
         .collect()
-}
-
-/// Rejects a commit beyond a partition's end. If the end can't be determined, the commit is
-/// accepted, so that a group can keep committing while one of its partitions has no leader.
-pub(super) async fn within_ends(
-    cluster_node: &ClusterNode,
-    commit: &CommitOffsets,
-    deadline: Instant,
-) -> Result<(), ApiError> {
-    let metadata = cluster_node.metadata();
-    let queries = commit.offsets.iter().filter_map(|wanted| {
-        let group = metadata.partition_group(&wanted.topic, wanted.partition)?;
-        let query = PositionQuery { group, offset: Some(wanted.offset) };
-        Some((wanted, query))
-    });
-    let (wanted, queries): (Vec<_>, Vec<PositionQuery>) = queries.unzip();
-    let deadline = deadline.min(Instant::now() + limits::POSITIONS_WITHIN);
-    let beyond = cluster_node.beyond_end(&queries, deadline).await;
-    // A deleted partition has no leader either. Its offsets may be purged by now, and a new topic
-    // of that name would inherit this one.
-    let metadata = cluster_node.metadata();
-    for (OffsetCommit { topic, partition, .. }, query) in wanted.iter().zip(&queries) {
-        if metadata.partition_group(topic, *partition) != Some(query.group) {
-            let message = format!("topic {topic} was deleted or replaced during the commit");
-            return Err(ApiError::new(ErrorCode::UnknownTopic, message));
-        }
-    }
-    let Some((at, measured)) = beyond else { return Ok(()) };
-    let wanted = wanted[at];
-    let message = format!(
-        "offset {} of {}/{} lies beyond its end, {}; nobody can have consumed so far: was the \
-         topic deleted and made again?",
-        wanted.offset, wanted.topic, wanted.partition, measured.high_watermark
-    );
-    Err(ApiError::beyond_end(message, measured.log_start, measured.high_watermark))
 }

@@ -8,6 +8,7 @@
 //!   protocol and KIP-848.
 //! - `list` lists groups, `lag` computes their lag, and `deletion` deletes individual offsets.
 //! - `coordinator` finds a group's coordinator and converts its errors.
+//! - `positions` checks a commit against its partitions.
 
 mod classic;
 pub(crate) mod coordinator;
@@ -16,6 +17,7 @@ mod kafka;
 mod lag;
 mod list;
 mod members;
+mod positions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -47,6 +49,7 @@ pub use self::list::{GroupNames, GroupsPage, list};
 pub use self::members::{
     Assignment, Leave, MemberHeartbeat, MemberHeartbeatResult, heartbeat, leave,
 };
+pub(crate) use self::positions::Positions;
 use super::error::ApiError;
 use super::{ApiResult, RequestContext, deadline, names, route};
 use crate::access::{self, Operation};
@@ -159,11 +162,11 @@ pub async fn commit(ctx: &RequestContext, request: ApiResult<Commit>) -> Result<
     .await
 }
 
-pub(crate) async fn checked_commit(
+pub(crate) async fn positions(
     cluster_node: &ClusterNode,
     request: Commit,
     deadline: Instant,
-) -> ApiResult<CommitOffsets> {
+) -> ApiResult<Positions> {
     let Commit { group, offsets, committer, reset, .. } = request;
     let time = EntryTime::from_ms(cluster_node.clock().now_ms());
     let commit = CommitOffsets { group, offsets, committer, reset, time };
@@ -171,15 +174,15 @@ pub(crate) async fn checked_commit(
 
     // Offsets of a topic that does not exist would be acknowledged, and soon garbage-collected.
     let partitions = commit.offsets.iter().map(|offset| (&offset.topic, offset.partition));
-    route::partitions_exist(cluster_node, partitions, deadline).await?;
-    lag::within_ends(cluster_node, &commit, deadline).boxed().await?;
-    Ok(commit)
+    let metadata = route::partitions_exist(cluster_node, partitions, deadline).await?;
+    Positions::new(&metadata, commit)
 }
 
 async fn commit_in(cluster_node: Arc<ClusterNode>, request: Commit) -> Result<(), ApiError> {
     let (group, deadline) = (request.group.clone(), deadline(Instant::now(), request.within));
-    let commit = checked_commit(&cluster_node, request, deadline).await?;
-    let outcome = cluster_node.commit_offsets(commit, deadline).boxed().await;
+    let positions = positions(&cluster_node, request, deadline).await?;
+    positions.check_ends(&cluster_node, false, deadline).boxed().await?;
+    let outcome = cluster_node.commit_offsets(positions.commit, deadline).boxed().await;
     match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
         GroupOutcome::Committed => {
             cluster_node.metrics().group_offset_commits.inc();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, join_all};
-use node_core::groups::{CommitOffsets, GroupCommand, StageOffsets};
+use node_core::groups::{GroupCommand, StageOffsets};
 use node_core::ids::GroupId;
 use node_core::limits::ATOMIC_PARTS_MAX;
 use node_core::transactions::{Action, AtomicCommit, Command, Outcome, Session, Transaction};
@@ -49,7 +49,7 @@ struct Plan {
 
 enum Participant {
     Partition(AtomicPart),
-    Group(CommitOffsets),
+    Group(groups::Positions),
 }
 
 type Votes = BTreeMap<GroupId, ApiResult<PrepareResponse>>;
@@ -136,8 +136,10 @@ impl Plan {
                 return Err(ApiError::invalid("commit: an atomic append can't reset offsets"));
             }
             let group = groups::coordinator::coordinator_of(&node, &commit.group)?;
-            let commit = groups::checked_commit(&node, commit, deadline).boxed().await?;
-            participants.insert(group, Participant::Group(commit));
+            let positions = groups::positions(&node, commit, deadline).boxed().await?;
+            // No membership may fence this commit if its topic was created again.
+            positions.check_ends(&node, true, deadline).boxed().await?;
+            participants.insert(group, Participant::Group(positions));
         }
         check_level(&node).await?;
         Ok(Plan { node, participants, written })
@@ -166,8 +168,15 @@ impl Plan {
         let failure =
             failures.min_by_key(|it| (it.code == ErrorCode::KeyVersionConflict, it.retriable()));
         let mixed = "some events are duplicates, and others are new or lack ids=unique";
-        let cause = failure
-            .cloned()
+        // AFTER the votes: the group's coordinator discards staged offsets when it sees a deletion.
+        let deleted = || {
+            self.participants.values().find_map(|participant| match participant {
+                Participant::Group(it) => it.check_topics(&self.node.metadata()).err(),
+                Participant::Partition(_) => None,
+            })
+        };
+        let cause = deleted()
+            .or_else(|| failure.cloned())
             .or_else(|| (!duplicates.is_empty() && !is_repeat).then(|| ApiError::invalid(mixed)));
 
         let offsets = prepared().filter_map(|part| part.base_offset).collect();
@@ -237,10 +246,10 @@ impl Participant {
                 part: Some(part.clone()),
                 waits,
             }),
-            Participant::Group(commit) => {
+            Participant::Group(positions) => {
                 let stage = StageOffsets {
                     transaction: transaction.clone(),
-                    commit: commit.clone(),
+                    commit: positions.commit.clone(),
                     classic: None,
                 };
                 Share::Offsets(GroupCommand::Stage(stage).encode())

@@ -14,10 +14,14 @@ use node_core::metadata::MetadataState;
 use node_core::position::RaftPosition;
 use node_core::time::EntryTime;
 
+/// A deleted topic is remembered for so many entries of the metadata, since a commit may be late.
+const DELETED_KEPT_ENTRIES: u64 = 1_000;
+
 /// The topic ids that this node has seen, and the offsets that are stale.
 #[derive(Debug, Default)]
 pub(in crate::cluster_node) struct Recreated {
-    ids: BTreeMap<TopicName, TopicId>,
+    /// Each with the last index of the metadata at which it existed.
+    ids: BTreeMap<TopicName, (TopicId, u64)>,
     /// The metadata position that `ids` reflects.
     noted: Option<RaftPosition>,
     /// The time of the newest commit to the deleted topic, by coordinator and topic name.
@@ -33,14 +37,15 @@ impl Recreated {
         newest: impl Fn(&TopicName) -> Vec<(GroupId, EntryTime)>,
     ) {
         self.noted = metadata.applied();
+        let index = self.noted.map_or(0, |noted| noted.index);
         for (name, topic) in metadata.all_topics() {
-            let before = self.ids.insert(name.clone(), topic.id);
+            let before = self.ids.insert(name.clone(), (topic.id, index));
             // A restore replaces the offsets itself, and those of a recovery still hold.
             if !topic.lineage.ancestors.is_empty() {
                 self.stale.retain(|(_, stale), _| stale != name);
                 continue;
             }
-            if before.is_none_or(|before| before == topic.id) {
+            if before.is_none_or(|(before, _)| before == topic.id) {
                 continue;
             }
             for (coordinator, time) in newest(name) {
@@ -48,8 +53,9 @@ impl Recreated {
             }
         }
         // Remember a deleted topic while it has offsets that its successor could inherit.
-        let known = |name: &TopicName| metadata.any_topic(name).is_some();
-        self.ids.retain(|name, _| known(name) || !newest(name).is_empty());
+        self.ids.retain(|name, (_, last)| {
+            index <= *last + DELETED_KEPT_ENTRIES || !newest(name).is_empty()
+        });
     }
 
     pub(super) fn is_up_to_date(&self, metadata: &MetadataState) -> bool {
@@ -73,23 +79,24 @@ impl Recreated {
     }
 }
 
-/// When each offset of a topic was committed.
+/// When each offset of a topic was committed, or added to a transaction that is still open.
 pub(super) fn commits_of<'a>(
     table: &'a GroupTable,
     topic: &'a TopicName,
 ) -> impl Iterator<Item = EntryTime> + 'a {
     let groups = table.group_names().filter_map(|group| table.offsets(group));
-    let of_topic =
-        groups.flat_map(move |offsets| offsets.iter().filter(move |((name, _), _)| name == topic));
+    let all = groups.chain(table.pending_commits().iter().map(|pending| &pending.offsets));
+    let of_topic = all.flatten().filter(move |((name, _), _)| name == topic);
     of_topic.map(|(_, offset)| offset.committed_at)
 }
 
 #[cfg(test)]
 mod tests {
-    use node_core::groups::{CommitOffsets, GroupCommand, OffsetCommit};
-    use node_core::ids::{ClusterId, NodeLabel, NodeUuid};
+    use node_core::groups::{CommitOffsets, GroupCommand, OffsetCommit, StageOffsets};
+    use node_core::ids::{ClusterId, NodeLabel, NodeUuid, ProducerEpoch, ProducerId};
     use node_core::metadata::{Bootstrap, CreateTopic, MetadataCommand, NodeSpec};
     use node_core::topic_config::TopicConfig;
+    use node_core::transactions::{Session, Transaction};
     use uuid::Uuid;
 
     use super::*;
@@ -143,6 +150,10 @@ mod tests {
     }
 
     fn commit(table: &mut GroupTable, ms: u64) {
+        change(table, &GroupCommand::Commit(offsets_at(ms)));
+    }
+
+    fn offsets_at(ms: u64) -> CommitOffsets {
         let offset = OffsetCommit {
             topic: name(),
             partition: 0,
@@ -150,14 +161,13 @@ mod tests {
             metadata: None,
             kafka: Default::default(),
         };
-        let commit = CommitOffsets {
+        CommitOffsets {
             group: "billing".parse().expect("a name"),
             offsets: vec![offset],
             committer: None,
             reset: true,
             time: EntryTime::from_ms(ms),
-        };
-        change(table, &GroupCommand::Commit(commit));
+        }
     }
 
     fn note(recreated: &mut Recreated, metadata: &MetadataState, table: &GroupTable) {
@@ -205,10 +215,30 @@ mod tests {
         note(&mut recreated, &metadata, &table);
         assert_eq!(recreated.stale_in(COORDINATOR, &table), [name()]);
 
-        // The topic id is dropped once no offsets are left.
+        // The topic id is dropped once no offsets are left, and the deletion is long ago.
         change(&mut table, &GroupCommand::ForgetTopic { topic: name() });
         delete(&mut metadata, 2);
+        for _ in 0..DELETED_KEPT_ENTRIES {
+            delete(&mut metadata, 2);
+        }
         note(&mut recreated, &metadata, &table);
         assert!(recreated.ids.is_empty());
+    }
+
+    #[test]
+    fn offsets_that_enter_a_transaction_after_the_deletion_are_stale_too() {
+        let (mut metadata, mut table) = (cluster(), GroupTable::default());
+        let mut recreated = Recreated::default();
+        make(&mut metadata, 1);
+        note(&mut recreated, &metadata, &table);
+        delete(&mut metadata, 1);
+        note(&mut recreated, &metadata, &table);
+        let session = Session { producer: ProducerId(1), epoch: ProducerEpoch(0) };
+        let transaction = Transaction { id: None, session, number: 0 };
+        let stage = StageOffsets { transaction, commit: offsets_at(100), classic: None };
+        change(&mut table, &GroupCommand::Stage(stage));
+        make(&mut metadata, 2);
+        note(&mut recreated, &metadata, &table);
+        assert_eq!(recreated.stale_in(COORDINATOR, &table), [name()]);
     }
 }
