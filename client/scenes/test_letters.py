@@ -59,6 +59,21 @@ def test_a_group_that_begins_again_gets_each_event_once_and_in_order(cluster, co
     assert letters(cluster, topic) == []
 
 
+@pytest.mark.parametrize("removal", ["trim", "compaction"])
+def test_a_seek_handles_a_letter_whose_event_is_gone(cluster, connect, removal):
+    client, topic = connect(), cluster.topic(1)
+    append(cluster, topic, a=[1, 2])
+    fail(cluster, topic, "1")
+    if removal == "trim":
+        cluster.quipu("partition", "trim", topic, 0, "--before", 1, "--yes")
+    else:
+        cluster.quipu("topic", "set", topic, "cleanup.policy=compact", "max.compaction.lag.ms=1")
+        until(lambda: cluster.quipu("read", topic, "-f", "%o") == "1")
+    cluster.quipu("group", "seek", topic, "--to", "earliest", "--topic", topic)
+    assert data(client.process(topic, 2, [], group=topic)) == [1, 2]
+    assert letters(cluster, topic) == []
+
+
 @pytest.mark.parametrize("program", ["python", "javascript", "command"])
 def test_an_event_that_kills_its_process_becomes_a_dead_letter_and_no_other_does(cluster, program):
     topic = cluster.topic(1)

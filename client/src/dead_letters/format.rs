@@ -134,6 +134,7 @@ pub(super) fn letter(stored: &ConsumedRecord) -> Option<DeadLetter> {
         topic_id,
         origin,
         stored_event: Some(event.get().to_owned()),
+        stored_at: Some(stored.offset),
     })
 }
 
@@ -318,7 +319,7 @@ mod tests {
                 ..DeadLetter::new(original, DeadLetterStatus::Failed)
             };
             let read = letter(&stored(record(&failed, &EventReader::default()))).unwrap();
-            assert_eq!(DeadLetter { stored_event: None, ..read }, failed);
+            assert_eq!(DeadLetter { stored_event: None, stored_at: None, ..read }, failed);
         }
     }
 

@@ -8,21 +8,22 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::known::Known;
 use super::marks::MarkKey;
 use super::{DeadLetter, DeadLetterError, DeadLetterStatus, DeadLetters, format};
 use crate::{
-    AppendRecord, CallError, Client, ConsumedRecord, ErrorCode, FetchOptions, Lineage, ReadError,
-    TopicPartition,
+    AppendRecord, CallError, Client, ConsumedRecord, ErrorCode, FetchOptions, Lineage, Position,
+    ReadError, TopicPartition,
 };
 
 pub use super::known::{Backlog, Next, Sequence};
 
 /// A member goes on without a mark that takes longer, so that a full disk stops no handler.
 const MARK_WITHIN: Duration = Duration::from_secs(2);
-/// The same limit for the calls about erasures, which are repeated later or only a precaution.
+/// The same limit for the calls that are repeated later, or are only a precaution.
 const CHECK_WITHIN: Duration = Duration::from_secs(2);
 /// An erasure leaves no tombstones, so an index with letters asks for erasures this often.
 const ERASURES_EVERY: Duration = Duration::from_secs(1);
@@ -192,41 +193,19 @@ impl Index {
             status: DeadLetterStatus::Waiting,
             ..self.letter(record.clone())
         };
-        self.topic.put(&Vec::from_iter(new.map(waiting))).await
+        self.topic.put(&Vec::from_iter(new.map(waiting))).await.map(drop)
     }
 
-    /// Stores a letter as failed, with all its attempts so far.
+    /// Stores a letter as failed, with all its attempts so far. Returns `false` instead if its
+    /// event was erased or compacted meanwhile.
     pub async fn fail(
         &self,
         letter: DeadLetter,
         attempts: u32,
         error: String,
-    ) -> Result<(), DeadLetterError> {
+    ) -> Result<bool, DeadLetterError> {
         let status = DeadLetterStatus::Failed;
-        self.topic.put(&[DeadLetter { status, attempts, error, ..letter }]).await
-    }
-
-    /// Counts the first records of one sequence that were erased or compacted since they were read,
-    /// and so must not become letters. A record that can't be read counts as present.
-    pub(crate) async fn gone_count(&self, records: &[ConsumedRecord]) -> usize {
-        let Some(first) = records.first() else { return 0 };
-        let partition = TopicPartition::new(&first.topic, first.partition);
-        let (offsets, mut count) = (Vec::from_iter(records.iter().map(|it| it.offset)), 0);
-        let search = async {
-            // Nearly always the first record is there.
-            let mut end = 1;
-            while count < offsets.len()
-                && let Ok((found, done)) = self.records(&partition, &offsets[count..end]).await
-            {
-                if let Some(present) = found.first() {
-                    count = offsets.partition_point(|offset| *offset < present.offset);
-                    break;
-                }
-                (count, end) = (count + done, offsets.len());
-            }
-        };
-        drop(timeout(CHECK_WITHIN, Box::pin(search)).await);
-        count
+        Ok(self.topic.put(&[DeadLetter { status, attempts, error, ..letter }]).await? > 0)
     }
 
     /// Reads the letter with this origin; `None` if there is none.
@@ -280,28 +259,10 @@ impl Index {
     /// or erased. Returns them, and how many offsets that were: at least one, if there is any.
     pub async fn records(
         &self,
-        TopicPartition { topic, partition }: &TopicPartition,
+        partition: &TopicPartition,
         offsets: &[u64],
     ) -> Result<(Vec<ConsumedRecord>, usize), ReadError> {
-        let (mut records, mut bytes, mut count) = (Vec::new(), 0, 0);
-        for _ in 0..FETCHES_MAX {
-            let Some(&first) = offsets.get(count).filter(|_| bytes < READ_BYTES) else { break };
-            let options = FetchOptions { max_bytes: FETCH_BYTES, ..FetchOptions::default() };
-            let fetched = self.topic.client.fetch(topic, *partition, first, options).await?;
-            if fetched.next_offset <= first {
-                let message = format!("{topic}/{partition} has no committed record at {first}");
-                return Err(refused(ErrorCode::OffsetBeyondEnd, message));
-            }
-            let wanted = &offsets[count..];
-            for record in fetched.records {
-                if wanted.binary_search(&record.offset).is_ok() {
-                    bytes += record.view().size_bytes();
-                    records.push(record);
-                }
-            }
-            count += wanted.iter().take_while(|offset| **offset < fetched.next_offset).count();
-        }
-        Ok((records, count))
+        read_at(&self.topic.client, partition, offsets).await
     }
 
     /// Returns the first origins after `after`, by topic, partition and offset; `None` if `after`
@@ -344,9 +305,29 @@ impl Index {
             Begun { is_stuck, crashes: crashes.filter(|(_, count)| *count > 0).collect() }
         };
         let begun = starts.iter().map(begun).collect();
-        let marks = starts.iter().map(|(it, offset)| (MarkKey(it.clone(), None), Some(*offset)));
-        self.write_marks(marks.collect()).await;
+        let turns_from = join_all(starts.iter().map(|(it, start)| self.turns_from(it, *start)));
+        let mut records = Vec::new();
+        for ((partition, start), turns_from) in starts.iter().zip(turns_from.await) {
+            let mut known = self.known();
+            // Other indexes learn this from the mark, which this one may read too late.
+            known.give_turns(partition, turns_from.unwrap_or(*start));
+            let key = MarkKey(partition.clone(), None);
+            let lineage = known.lineages.get(&partition.topic);
+            records.extend(lineage.map(|it| key.record(&it.topic_id, *start, turns_from)));
+        }
+        self.append_marks(records).await;
         begun
+    }
+
+    /// 0 if a member begins with a partition's first record, and earlier ones have letters.
+    async fn turns_from(&self, partition: &TopicPartition, start: u64) -> Option<u64> {
+        if !self.known().has_before(partition, start) {
+            return None;
+        }
+        let (client, TopicPartition { topic, partition }) = (&self.topic.client, partition);
+        let ends = Box::pin(client.list_offsets(topic, *partition, Position::Latest));
+        let ends = timeout(CHECK_WITHIN, ends).await.ok()?.ok()?;
+        (start <= ends.log_start_offset && start < ends.high_watermark).then_some(0)
     }
 
     /// Removes the marks of partitions in which the member has ended all calls.
@@ -396,10 +377,13 @@ impl Index {
     async fn write_marks(&self, marks: Vec<(MarkKey, Option<u64>)>) {
         let record = |(key, value): (MarkKey, Option<u64>)| -> Option<AppendRecord> {
             let Some(value) = value else { return Some(key.tombstone()) };
-            Some(key.record(&self.known().lineages.get(&key.0.topic)?.topic_id, value))
+            Some(key.record(&self.known().lineages.get(&key.0.topic)?.topic_id, value, None))
         };
-        let write = Box::pin(self.topic.write(marks.into_iter().filter_map(record).collect()));
-        let written = timeout(MARK_WITHIN, write).await;
+        self.append_marks(marks.into_iter().filter_map(record).collect()).await;
+    }
+
+    async fn append_marks(&self, records: Vec<AppendRecord>) {
+        let written = timeout(MARK_WITHIN, Box::pin(self.topic.write(records))).await;
         if !matches!(written, Ok(Ok(()))) {
             tracing::warn!(topic = self.topic.topic, ?written, "a crash may not be counted");
         }
@@ -408,6 +392,33 @@ impl Index {
     fn known(&self) -> MutexGuard<'_, Known> {
         self.state.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// As [`Index::records`].
+pub(super) async fn read_at(
+    client: &Client,
+    TopicPartition { topic, partition }: &TopicPartition,
+    offsets: &[u64],
+) -> Result<(Vec<ConsumedRecord>, usize), ReadError> {
+    let (mut records, mut bytes, mut count) = (Vec::new(), 0, 0);
+    for _ in 0..FETCHES_MAX {
+        let Some(&first) = offsets.get(count).filter(|_| bytes < READ_BYTES) else { break };
+        let options = FetchOptions { max_bytes: FETCH_BYTES, ..FetchOptions::default() };
+        let fetched = client.fetch(topic, *partition, first, options).await?;
+        if fetched.next_offset <= first {
+            let message = format!("{topic}/{partition} has no committed record at {first}");
+            return Err(refused(ErrorCode::OffsetBeyondEnd, message));
+        }
+        let wanted = &offsets[count..];
+        for record in fetched.records {
+            if wanted.binary_search(&record.offset).is_ok() {
+                bytes += record.view().size_bytes();
+                records.push(record);
+            }
+        }
+        count += wanted.iter().take_while(|offset| **offset < fetched.next_offset).count();
+    }
+    Ok((records, count))
 }
 
 fn refused(code: ErrorCode, message: String) -> ReadError {

@@ -4,7 +4,7 @@
 //! again. Such a letter stands for no record that is read now, and holds none up.
 //!
 //! A letter is *ahead* if the member has yet to reach its record, as after a seek or a crash. It is
-//! then handled in its record's turn, whatever its status.
+//! then handled in its record's turn, whatever its status. It keeps that turn if the record is gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -81,6 +81,8 @@ pub(super) struct Entry {
     /// A letter of an earlier release has none.
     topic_id: Option<Box<str>>,
     content_hash: u64,
+    /// A member has begun before its record since it was stored.
+    has_turn: bool,
 }
 
 /// Orders the letters of a sequence.
@@ -102,6 +104,7 @@ struct Letters {
 #[derive(Debug, Default)]
 struct Queue {
     origins: BTreeMap<Place, String>,
+    /// The letters that are retried, or have a turn.
     retries: BTreeSet<Place>,
 }
 
@@ -123,7 +126,9 @@ impl Sequence {
 impl Known {
     pub(super) fn apply(&mut self, stored: &ConsumedRecord) {
         let Some(Ok(origin)) = stored.key.as_deref().map(str::from_utf8) else { return };
-        self.marks.apply(stored);
+        if let Some((partition, first)) = self.marks.apply(stored) {
+            self.give_turns(&partition, first);
+        }
         self.remove(origin);
         let Some(DeadLetter { record, status, attempts, topic_id, .. }) = format::letter(stored)
         else {
@@ -137,6 +142,7 @@ impl Known {
             attempts,
             topic_id: topic_id.map(String::into_boxed_str),
             content_hash: content_hash(&record),
+            has_turn: false,
         };
         self.insert(origin.to_owned(), entry);
     }
@@ -146,19 +152,17 @@ impl Known {
         let letters = self.by_sequence.entry(entry.sequence.clone()).or_default();
         let queue = if is_lost { &mut letters.lost } else { &mut letters.current };
         queue.origins.insert(entry.place, origin.clone());
-        if entry.status == DeadLetterStatus::Retry {
+        if entry.status == DeadLetterStatus::Retry || entry.has_turn && !is_lost {
             queue.retries.insert(entry.place);
         }
         self.letters_bytes += entry.memory_bytes(&origin);
         self.by_origin.insert(origin, entry);
     }
 
-    pub(super) fn remove(&mut self, origin: &str) {
-        let Some(entry) = self.by_origin.remove(origin) else { return };
+    pub(super) fn remove(&mut self, origin: &str) -> Option<Entry> {
+        let entry = self.by_origin.remove(origin)?;
         self.letters_bytes -= entry.memory_bytes(origin);
-        let Some(Letters { current, lost }) = self.by_sequence.get_mut(&entry.sequence) else {
-            return;
-        };
+        let Letters { current, lost } = self.by_sequence.get_mut(&entry.sequence)?;
         for queue in [&mut *current, &mut *lost] {
             queue.origins.remove(&entry.place);
             queue.retries.remove(&entry.place);
@@ -166,6 +170,28 @@ impl Known {
         if current.origins.is_empty() && lost.origins.is_empty() {
             self.by_sequence.remove(&entry.sequence);
         }
+        Some(entry)
+    }
+
+    /// Has the letters from this offset on handled once more, also if their records are gone.
+    pub(super) fn give_turns(&mut self, partition: &TopicPartition, first: u64) {
+        let later = self.origins_in(partition).filter(|(place, _)| place.offset >= first);
+        for origin in Vec::from_iter(later.map(|(_, origin)| origin.clone())) {
+            let Some(entry) = self.remove(&origin) else { continue };
+            // A letter without an id would be due before the member has reached its offset.
+            self.insert(origin, Entry { has_turn: entry.topic_id.is_some(), ..entry });
+        }
+    }
+
+    /// Whether a record before this offset has a letter.
+    pub(super) fn has_before(&self, partition: &TopicPartition, offset: u64) -> bool {
+        self.origins_in(partition).any(|(place, _)| place.offset < offset)
+    }
+
+    fn origins_in(&self, partition: &TopicPartition) -> impl Iterator<Item = (&Place, &String)> {
+        let later = self.by_sequence.range(Sequence::new(partition.clone(), None, 0)..);
+        let own = later.take_while(move |(sequence, _)| sequence.topic_partition == *partition);
+        own.flat_map(|(_, letters)| letters.current.origins.iter().chain(&letters.lost.origins))
     }
 
     pub(super) fn set_lineage(&mut self, topic: &str, lineage: Lineage) {
@@ -193,6 +219,7 @@ impl Known {
         let topic_id = self.lineages.get(topic).map(|it| it.first_topic_id(*partition, *offset));
         if let Some((origin, entry)) = stored {
             (letter.origin, letter.attempts) = (origin.clone(), entry.attempts);
+            letter.stored_at = Some(entry.place.stored_at);
         } else if let Some(id) = topic_id.filter(|_| self.by_origin.contains_key(&letter.origin)) {
             // Earlier releases read only the plain origin, so that is used if it is free.
             letter.origin = format::origin_with_id(&letter.record, id);
@@ -229,8 +256,9 @@ impl Known {
         backlog: Backlog,
     ) -> Option<&'a String> {
         let due_of = |queue: &'a Queue, is_behind: bool| {
-            let (_, first) = queue.origins.first_key_value()?;
-            if self.by_origin[first].status != DeadLetterStatus::Failed && !is_behind {
+            let (place, first) = queue.origins.first_key_value()?;
+            let is_waiting = self.by_origin[first].status == DeadLetterStatus::Waiting;
+            if (is_waiting || queue.retries.contains(place)) && !is_behind {
                 return Some(first);
             }
             queue.retries.first().filter(|_| !backlog.in_order).map(|it| &queue.origins[it])
@@ -288,6 +316,7 @@ fn content_hash(record: &ConsumedRecord) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use super::super::marks::MarkKey;
     use super::DeadLetterStatus::{Failed, Retry, Waiting};
     use super::*;
     use crate::{Ancestor, AppendRecord, EventReader};
@@ -358,6 +387,28 @@ mod tests {
         assert_eq!(next(&known, &[5, 7], 8), Next::Record);
         assert_eq!(next(&known, &[7], 8), Next::Record);
         assert_eq!(next(&known, &[], 8), letter("t/0:7"), "its record was compacted");
+    }
+
+    #[test]
+    fn a_failed_letter_whose_record_is_gone_gets_one_turn_when_a_member_begins_before_it() {
+        let begin = |known: &mut Known, start, turns_from| {
+            let mark = MarkKey(TopicPartition::new("t", 0), None).record("old", start, turns_from);
+            known.apply(&ConsumedRecord { key: mark.key, value: mark.value, ..record(2, "") });
+        };
+        let mut known = with_letters();
+        begin(&mut known, 4, None);
+        assert_eq!(next(&known, &[9], 10), Next::Store);
+        for (start, turns_from) in [(3, None), (5, Some(0))] {
+            begin(&mut known, start, turns_from);
+            assert_eq!((next(&known, &[], 3), next(&known, &[3], 4)), (Next::Wait, Next::Record));
+            assert_eq!(next(&known, &[9], 10), letter("t/0:3"));
+            let failed = known.letter(record(3, "bad"), Failed);
+            store(&mut known, 3, &failed);
+            assert_eq!(next(&known, &[9], 10), Next::Store);
+        }
+        begin(&mut known, 0, None);
+        known.set_lineage("t", Lineage::new("new", Vec::new()));
+        assert_eq!(next(&known, &[], 10), Next::Wait, "a lost letter has no turn");
     }
 
     #[test]

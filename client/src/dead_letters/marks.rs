@@ -19,6 +19,9 @@ struct Mark {
     topic_id: String,
     /// The offset at which the work began, or the count of calls that have not returned.
     value: u64,
+    /// The offset from which on letters are handled again, if the work began at a later one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    turns_from: Option<u64>,
 }
 
 #[derive(Debug, Default)]
@@ -35,8 +38,13 @@ impl MarkKey {
         Some(MarkKey(TopicPartition::new(topic, partition.parse().ok()?), offset))
     }
 
-    pub(super) fn record(&self, topic_id: &str, value: u64) -> AppendRecord {
-        let mark = Mark { topic_id: topic_id.to_owned(), value };
+    pub(super) fn record(
+        &self,
+        topic_id: &str,
+        value: u64,
+        turns_from: Option<u64>,
+    ) -> AppendRecord {
+        let mark = Mark { topic_id: topic_id.to_owned(), value, turns_from };
         let value = serde_json::to_vec(&mark).expect("its keys are text");
         AppendRecord { value: Some(value.into()), ..self.tombstone() }
     }
@@ -50,12 +58,16 @@ impl MarkKey {
 }
 
 impl Marks {
-    pub(super) fn apply(&mut self, stored: &ConsumedRecord) {
-        let Some(key) = MarkKey::of(stored) else { return };
-        match stored.value.as_ref().and_then(|value| serde_json::from_slice(value).ok()) {
-            Some(mark) => self.0.insert(key, mark),
-            None => self.0.remove(&key),
-        };
+    /// If the record says that a member begins, returns its partition and the first offset whose
+    /// letter it handles again.
+    pub(super) fn apply(&mut self, stored: &ConsumedRecord) -> Option<(TopicPartition, u64)> {
+        let key = MarkKey::of(stored)?;
+        let mark =
+            stored.value.as_ref().and_then(|value| serde_json::from_slice::<Mark>(value).ok());
+        let Some(mark) = mark else { return self.0.remove(&key).and(None) };
+        let begun = key.1.is_none().then(|| (key.0.clone(), mark.turns_from.unwrap_or(mark.value)));
+        self.0.insert(key, mark);
+        begun
     }
 
     pub(super) fn len(&self) -> usize {
@@ -89,7 +101,7 @@ mod tests {
         let [work, call] = [None, Some(17)].map(|offset| MarkKey(partition.clone(), offset));
         let other = MarkKey(TopicPartition::new("t", 3), Some(0));
         for (key, value) in [(&work, 10), (&call, 1), (&call, 2), (&other, 1)] {
-            marks.apply(&stored(key.record("id", value)));
+            marks.apply(&stored(key.record("id", value, None)));
         }
         assert_eq!(call.tombstone().key.unwrap(), "#t/2:17");
         assert_eq!((marks.get(&work, "id"), marks.get(&call, "id")), (Some(10), Some(2)));

@@ -4,8 +4,9 @@
 //! They are in a compacted topic, by origin. A retry rewrites a letter with another status, and the
 //! member that owns its partition then handles it; a tombstone removes it. `format` has the records
 //! (docs/formats/dead-letters.md), and `marks` those that count crashes. `index` keeps up with the
-//! topic, and `known` decides what a member does next.
+//! topic, and `known` decides what a member does next. `erased` keeps erased events out of it.
 
+mod erased;
 mod format;
 #[doc(hidden)]
 pub mod index;
@@ -54,6 +55,8 @@ pub struct DeadLetter {
     pub(crate) origin: String,
     /// The event's JSON as its first writer stored it, which a rewrite keeps.
     pub(crate) stored_event: Option<String>,
+    /// Its offset in the topic of the letters, if it is there.
+    pub(crate) stored_at: Option<u64>,
 }
 
 /// What happens to a dead letter next.
@@ -137,6 +140,7 @@ impl DeadLetters {
     }
 
     /// Asks the group's members to handle these letters again. If none is running, the next does.
+    /// It skips a letter whose record is gone since it was listed, as after an erasure.
     ///
     /// # Errors
     /// If an append fails. Some of the letters may be retried even so.
@@ -149,7 +153,7 @@ impl DeadLetters {
             let crashes = MarkKey(TopicPartition::new(topic, *partition), Some(*offset));
             [crashes.tombstone(), format::record(&DeadLetter { status, ..letter.clone() }, &reader)]
         };
-        self.write(letters.iter().flat_map(records).collect()).await
+        Box::pin(self.write_unless_erased(letters, records)).await.map(drop)
     }
 
     /// Removes these letters unhandled. The records that wait behind them are then handled.
@@ -205,12 +209,12 @@ impl DeadLetters {
         Ok(EventReader::default())
     }
 
-    /// Writes letters of one topic.
-    async fn put(&self, letters: &[DeadLetter]) -> Result<(), DeadLetterError> {
-        let Some(first) = letters.first() else { return Ok(()) };
+    /// Writes letters of one topic, and returns how many of them were not erased.
+    async fn put(&self, letters: &[DeadLetter]) -> Result<usize, DeadLetterError> {
+        let Some(first) = letters.first() else { return Ok(0) };
         self.declare(&first.record.topic).await?;
         let reader = self.event_reader(letters).await?;
-        self.write(letters.iter().map(|letter| format::record(letter, &reader)).collect()).await
+        Box::pin(self.write_unless_erased(letters, |it| [format::record(it, &reader)])).await
     }
 
     /// Makes the erasures and permissions of a topic apply to its letters. Fails only if a repeat
@@ -275,6 +279,7 @@ impl DeadLetter {
             written_at_ms: 0,
             topic_id: None,
             stored_event: None,
+            stored_at: None,
         }
     }
 

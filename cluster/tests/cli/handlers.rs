@@ -9,13 +9,16 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use futures::FutureExt as _;
+use futures::future::FusedFuture as _;
 use parking_lot::Mutex;
+use quipu_client::{Client, ClientConfig};
 use ring::hmac;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use crate::integrity::until;
 use crate::local::{LocalCluster, free_port, words};
@@ -76,9 +79,37 @@ fn a_command_that_fails_or_hangs_holds_up_only_its_key() {
     local.succeed(&seek, "");
     assert_eq!(exec("[ $QUIPU_EVENT_KEY != a ] || exit 65"), "");
     assert_eq!(letters(&local, "g"), ["a failed 5 exit status: 65", "a waiting 0"]);
+    local.succeed(&words("partition trim jobs 0 --before 1 --yes"), "");
     local.succeed(&seek, "");
-    assert_eq!(exec("[ $QUIPU_EVENT_KEY != a ] || cat"), "fail\n1\n");
+    assert_eq!(exec("[ $QUIPU_EVENT_KEY != a ] || cat"), "fail\n1\n", "its event is trimmed");
     assert!(letters(&local, "g").is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_brings_no_letter_back_at_whichever_step_an_erasure_meets_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&words("topic create jobs"), "");
+    let jobs = String::from_iter((0..6).map(|key| format!("{key}:street-{key}\n")));
+    local.succeed(&words("append jobs -K :"), jobs);
+    local.succeed(&words("consume jobs -g g --idle-exit 3s --attempts 1 --exec false"), "");
+    let client = Client::connect(ClientConfig::new([local.address()])).await.unwrap();
+    let topic = client.dead_letters("g");
+    let listed = topic.list().await.unwrap().letters;
+    for (steps, letter) in listed[..5].chunks(1).enumerate() {
+        let mut retry = topic.retry(letter).boxed().fuse();
+        for _ in 0..steps {
+            (&mut retry).now_or_never().transpose().unwrap();
+            sleep(Duration::from_millis(200)).await;
+        }
+        local.succeed(&["erase", "jobs", "--key", &steps.to_string(), "--yes"], "");
+        if !retry.is_terminated() {
+            retry.await.unwrap();
+        }
+    }
+    let stored = local.succeed(&words("read g.dead-letters"), "");
+    assert_eq!(Vec::from_iter((0..6).filter(|it| stored.contains(&format!("street-{it}")))), [5]);
+    assert_eq!(letters(&local, "g"), ["5 failed 1 exit status: 1"]);
 }
 
 #[test]

@@ -120,8 +120,7 @@ impl Handler {
         };
         let Some(letter) = letter else { return Ok(None) };
         let origin = letter.origin();
-        self.index.fail(letter, attempts, error).boxed().await.converted()?;
-        Ok(Some(origin))
+        Ok(self.index.fail(letter, attempts, error).boxed().await.converted()?.then_some(origin))
     }
 
     /// As [`Index::records`].

@@ -81,8 +81,7 @@ where
                 (persist(|| index.get(&origin), is_halted).await?, true, Vec::new())
             }
             Step::Store(records) => {
-                let present = &records[index.gone_count(&records).await..];
-                persist(|| index.store(present), is_halted).await?;
+                persist(|| index.store(&records), is_halted).await?;
                 (None, false, records.iter().map(|record| record.offset).collect())
             }
         };
@@ -93,13 +92,14 @@ where
                     let handled = [letter];
                     persist(|| index.topic.remove(&handled), is_halted).await?;
                 }
-                Some(_) if self.is_gone(&letter, is_stored, is_halted).await? => {}
+                Some(_) if is_stored && self.is_dropped(&letter, is_halted).await? => {}
                 Some((failures, error)) => {
                     let attempts = letter.attempts.saturating_add(failures);
-                    let origin = letter.origin();
-                    tracing::warn!(origin, attempts, error, "a record is a dead letter");
                     let fail = || index.fail(letter.clone(), attempts, error.clone());
-                    persist(fail, is_halted).await?;
+                    if persist(fail, is_halted).await? {
+                        let origin = letter.origin();
+                        tracing::warn!(origin, attempts, error, "a record is a dead letter");
+                    }
                 }
             }
         }
@@ -108,16 +108,12 @@ where
         Ok(finished)
     }
 
-    /// Whether a record was erased during its attempts, or its letter erased or dropped.
-    async fn is_gone(
+    /// Whether a letter was dropped during its attempts.
+    async fn is_dropped(
         &self,
         letter: &DeadLetter,
-        is_stored: bool,
         is_halted: &watch::Receiver<bool>,
     ) -> Result<bool, Interruption> {
-        if !is_stored {
-            return Ok(self.index.gone_count(std::slice::from_ref(&letter.record)).await > 0);
-        }
         let origin = letter.origin();
         Ok(persist(|| self.index.get(&origin), is_halted).await?.is_none())
     }
