@@ -13,6 +13,9 @@ use super::index::{Sequence, read_at};
 use super::{DeadLetter, DeadLetterError, DeadLetters, format};
 use crate::{AppendRecord, ConsumedRecord, ReadError, TopicPartition};
 
+/// Limits the erasures after one write. Further letters are left to their tombstones.
+const ERASURES_MAX: usize = 16;
+
 impl DeadLetters {
     /// Writes the records of the letters whose sources are there, and returns how many those are.
     pub(super) async fn write_unless_erased<const N: usize>(
@@ -43,7 +46,7 @@ impl DeadLetters {
         };
         letters.retain(|letter| is_erased(&letter.record, &keys));
         self.write(letters.iter().map(|letter| format::tombstone(letter)).collect()).await?;
-        for letter in &letters {
+        for letter in letters.iter().take(ERASURES_MAX) {
             let erased = Box::pin(admin.erase(&self.topic, letter.origin(), false)).await;
             if let Err(error) = erased {
                 tracing::warn!(topic = self.topic, %error, "an erased letter stays until compaction");

@@ -14,10 +14,10 @@ use crate::ids::{NodeUuid, TopicId, TopicName};
 use crate::limits::{ERASED_KEYS_UNRECORDED_MAX, ERASURES_DONE_MAX, ERASURES_OPEN_MAX, GROUPS_MAX};
 use crate::partition::KeyDigest;
 
-/// By id, which counts from 1. The newest one is never forgotten.
 /// Two for each name that a topic has or had.
 const NAMES_MAX: usize = 2 * (GROUPS_MAX + 1);
 
+/// By id, which counts from 1. The newest one is never forgotten.
 pub type Erasures = BTreeMap<u64, Arc<Erasure>>;
 
 /// A request to erase a key.

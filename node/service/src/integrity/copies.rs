@@ -71,6 +71,15 @@ pub(crate) fn origins<'a>(metadata: &'a MetadataState, topic: &str) -> BTreeSet<
     found
 }
 
+/// The names that the topics have or had which an erasure in `topic` reaches.
+pub(super) fn erased_names<'a>(
+    metadata: &'a MetadataState,
+    topic: &TopicName,
+) -> BTreeSet<&'a str> {
+    let relatives = metadata.relatives(topic).into_iter();
+    relatives.flat_map(|(name, record)| record.names(name)).map(TopicName::as_str).collect()
+}
+
 /// The topics with copies of a key's events, each with the key that stands for those. Of topics
 /// that are relatives it has one, since an erasure there reaches the others.
 pub(super) fn to_erase(
@@ -78,9 +87,7 @@ pub(super) fn to_erase(
     topic: &TopicName,
     key: &[u8],
 ) -> Vec<(TopicName, Vec<u8>)> {
-    let relatives = metadata.relatives(topic);
-    let names = relatives.iter().flat_map(|(name, record)| record.names(name));
-    let names = BTreeSet::from_iter(names.map(TopicName::as_str));
+    let names = erased_names(metadata, topic);
     let (mut reached, mut found) = (BTreeSet::new(), Vec::new());
     for (holder, record) in metadata.all_topics() {
         for origin in record.config.origins().filter(|origin| names.contains(origin)) {

@@ -185,13 +185,12 @@ impl Eraser<'_> {
         if metadata.level() < FeatureLevel::BACKUP_RECORD {
             return (MetadataCommand::Erase(requests[0].clone()), requests);
         }
-        let mut names = Vec::new();
-        for name in relatives[0].1.names(topic) {
-            let (own, of_copies) = (salt_of_name(name), salt_of_copies(name.as_str()));
-            names.push((own, KeyDigest::of(own, key)));
-            // For a topic with copies that is deleted now, and restored later.
-            let copies = key_of_copies(name.as_str().as_bytes(), key);
-            names.extend(is_original.then(|| (of_copies, KeyDigest::of(of_copies, &copies))));
+        let salts = relatives[0].1.names(topic).into_iter().map(salt_of_name);
+        let mut names = Vec::from_iter(salts.map(|salt| (salt, KeyDigest::of(salt, key))));
+        // For a topic with copies that is deleted now, and restored later.
+        for name in copies::erased_names(metadata, topic).into_iter().filter(|_| is_original) {
+            let salt = salt_of_copies(name);
+            names.push((salt, KeyDigest::of(salt, &key_of_copies(name.as_bytes(), key))));
         }
         let command = EraseRelatives { requests: requests.clone(), names };
         (MetadataCommand::EraseRelatives(command), requests)

@@ -20,12 +20,20 @@ const DELETED_KEPT_ENTRIES: u64 = 1_000;
 /// The topic ids that this node has seen, and the offsets that are stale.
 #[derive(Debug, Default)]
 pub(in crate::cluster_node) struct Recreated {
-    /// Each with the last index of the metadata at which it existed.
-    ids: BTreeMap<TopicName, (TopicId, u64)>,
+    ids: BTreeMap<TopicName, Seen>,
     /// The metadata position that `ids` reflects.
     noted: Option<RaftPosition>,
     /// The time of the newest commit to the deleted topic, by coordinator and topic name.
     stale: BTreeMap<(GroupId, TopicName), EntryTime>,
+}
+
+#[derive(Debug)]
+struct Seen {
+    id: TopicId,
+    /// The last index of the metadata at which the topic existed.
+    index: u64,
+    /// It has had no offsets at some time since, so only a late commit can be stale.
+    is_cleared: bool,
 }
 
 impl Recreated {
@@ -39,22 +47,25 @@ impl Recreated {
         self.noted = metadata.applied();
         let index = self.noted.map_or(0, |noted| noted.index);
         for (name, topic) in metadata.all_topics() {
-            let before = self.ids.insert(name.clone(), (topic.id, index));
+            let seen = Seen { id: topic.id, index, is_cleared: false };
+            let before = self.ids.insert(name.clone(), seen);
             // A restore replaces the offsets itself, and those of a recovery still hold.
             if !topic.lineage.ancestors.is_empty() {
                 self.stale.retain(|(_, stale), _| stale != name);
                 continue;
             }
-            if before.is_none_or(|(before, _)| before == topic.id) {
-                continue;
-            }
+            let Some(before) = before.filter(|before| before.id != topic.id) else { continue };
             for (coordinator, time) in newest(name) {
+                // This node may be so late that the new topic has commits already.
+                let time = if before.is_cleared { time.min(topic.created_at) } else { time };
                 self.stale.insert((coordinator, name.clone()), time);
             }
         }
         // Remember a deleted topic while it has offsets that its successor could inherit.
-        self.ids.retain(|name, (_, last)| {
-            index <= *last + DELETED_KEPT_ENTRIES || !newest(name).is_empty()
+        self.ids.retain(|name, seen| {
+            let is_unused = metadata.any_topic(name).is_none() && newest(name).is_empty();
+            seen.is_cleared |= is_unused;
+            !is_unused || index <= seen.index + DELETED_KEPT_ENTRIES
         });
     }
 
@@ -102,6 +113,7 @@ mod tests {
     use super::*;
 
     const COORDINATOR: GroupId = GroupId(2);
+    const CREATED_MS: u64 = 50;
 
     fn apply(metadata: &mut MetadataState, command: &MetadataCommand) {
         let index = metadata.applied().map_or(0, |applied| applied.index + 1);
@@ -134,7 +146,7 @@ mod tests {
             partitions: 1,
             replication_factor: 1,
             config: TopicConfig::default(),
-            time: EntryTime::from_ms(1),
+            time: EntryTime::from_ms(CREATED_MS),
         };
         apply(metadata, &MetadataCommand::CreateTopic(create));
     }
@@ -226,19 +238,21 @@ mod tests {
     }
 
     #[test]
-    fn offsets_that_enter_a_transaction_after_the_deletion_are_stale_too() {
-        let (mut metadata, mut table) = (cluster(), GroupTable::default());
-        let mut recreated = Recreated::default();
-        make(&mut metadata, 1);
-        note(&mut recreated, &metadata, &table);
-        delete(&mut metadata, 1);
-        note(&mut recreated, &metadata, &table);
-        let session = Session { producer: ProducerId(1), epoch: ProducerEpoch(0) };
-        let transaction = Transaction { id: None, session, number: 0 };
-        let stage = StageOffsets { transaction, commit: offsets_at(100), classic: None };
-        change(&mut table, &GroupCommand::Stage(stage));
-        make(&mut metadata, 2);
-        note(&mut recreated, &metadata, &table);
-        assert_eq!(recreated.stale_in(COORDINATOR, &table), [name()]);
+    fn offsets_in_a_transaction_between_the_deletion_and_the_creation_are_stale_too() {
+        for (staged_ms, expected) in [(CREATED_MS - 1, vec![name()]), (CREATED_MS + 1, vec![])] {
+            let (mut metadata, mut table) = (cluster(), GroupTable::default());
+            let mut recreated = Recreated::default();
+            make(&mut metadata, 1);
+            note(&mut recreated, &metadata, &table);
+            delete(&mut metadata, 1);
+            note(&mut recreated, &metadata, &table);
+            let session = Session { producer: ProducerId(1), epoch: ProducerEpoch(0) };
+            let transaction = Transaction { id: None, session, number: 0 };
+            let stage = StageOffsets { transaction, commit: offsets_at(staged_ms), classic: None };
+            change(&mut table, &GroupCommand::Stage(stage));
+            make(&mut metadata, 2);
+            note(&mut recreated, &metadata, &table);
+            assert_eq!(recreated.stale_in(COORDINATOR, &table), expected);
+        }
     }
 }
