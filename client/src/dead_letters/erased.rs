@@ -1,8 +1,8 @@
 //! Keeps a write of letters from bringing back what an erasure has removed.
 //!
-//! An erasure hides only the copies that the topic has by then, and no condition can fence an append
-//! against it. So a writer reads a letter's *source* before it writes, and again afterwards: the
-//! letter's own last record, or for a new letter its event.
+//! An erasure hides only the copies that the topic has by then, and no condition can fence an
+//! append against it. So a writer reads a letter's *source* before it writes, and again afterwards:
+//! the letter's own last record, or for a new letter its event.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -49,7 +49,8 @@ impl DeadLetters {
         for letter in letters.iter().take(ERASURES_MAX) {
             let erased = Box::pin(admin.erase(&self.topic, letter.origin(), false)).await;
             if let Err(error) = erased {
-                tracing::warn!(topic = self.topic, %error, "an erased letter stays until compaction");
+                tracing::warn!(topic = self.topic, %error,
+                    "an erased letter stays until compaction");
                 break;
             }
         }

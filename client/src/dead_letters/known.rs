@@ -4,7 +4,8 @@
 //! again. Such a letter stands for no record that is read now, and holds none up.
 //!
 //! A letter is *ahead* if the member has yet to reach its record, as after a seek or a crash. It is
-//! then handled in its record's turn, whatever its status. It keeps that turn if the record is gone.
+//! then handled in its record's turn, whatever its status. It keeps that turn if the record is
+//! gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
