@@ -25,6 +25,23 @@ const options = {{ group: process.argv[1], name: "w", attempts: 2 }};
 await new quipu.Client().process(options.group, options,
     (event) => event.data === 3 && process.kill(process.pid, "SIGKILL"));
 """
+# Consumers that print events, run a shell command at the event 2, and end at the event 3.
+PYTHON_CONSUMER = sys.executable, "-c", """
+import os, sys, quipu
+for event in quipu.Consumer(quipu.Client(), sys.argv[1], group=sys.argv[1]):
+    print(event.data)
+    event.data == 2 and os.system(sys.argv[2])
+    event.data == 3 and sys.exit()
+"""  # fmt: skip
+JAVASCRIPT_CONSUMER = "node", "--input-type=module", "-e", f"""
+import {{ execSync }} from "node:child_process";
+import * as quipu from "{(ROOT / "client/typescript/dist/src/index.js").as_uri()}";
+await new quipu.Client().consume(process.argv[1], {{ group: process.argv[1] }}, (event) => {{
+    console.log(String(event.data));
+    event.data === 2 && execSync(process.argv[2]);
+    event.data === 3 && process.exit();
+}});
+"""  # fmt: skip
 COMMAND = 'quipu consume "$0" -g "$0" -q --session 5s --attempts 2 --exec "$1"'
 
 
@@ -193,6 +210,14 @@ def test_a_handler_waits_while_its_topic_is_deleted(cluster, connect):
         replaced = threads.submit(replace)
         assert data(client.process(topic, 2, [], group=topic))[-1] in (2, 3)
         replaced.result()
+
+
+@pytest.mark.parametrize("program", [PYTHON_CONSUMER, JAVASCRIPT_CONSUMER], ids=["python", "js"])
+def test_a_consumer_goes_on_when_its_commit_meets_a_new_topic(cluster, program):
+    topic = cluster.topic(1)
+    append(cluster, topic, ada=[1, 2])
+    replace = f"quipu topic rm {topic} --yes && quipu topic create {topic} && quipu append {topic}"
+    assert cluster.run(*program, topic, f"echo 3 | ({replace}) >&2").split() == ["1", "2", "3"]
 
 
 def test_a_long_or_binary_key_waits_behind_its_letter(cluster, connect):

@@ -12,7 +12,14 @@ from ._types import Event, event_of
 
 C = TypeVar("C", bound=Session)
 
-SESSION_ENDED = ("UNKNOWN_GROUP", "UNKNOWN_MEMBER", "GROUP_MEMBER_FENCED", "PARTITION_NOT_OWNED")
+SESSION_ENDED = (
+    "UNKNOWN_GROUP",
+    "UNKNOWN_MEMBER",
+    "GROUP_MEMBER_FENCED",
+    "PARTITION_NOT_OWNED",
+    # The topic was restored or created again since the member read these offsets.
+    "OFFSET_BEYOND_END",
+)
 
 
 class Member(Generic[C]):

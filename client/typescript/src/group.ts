@@ -41,6 +41,8 @@ const SESSION_ENDED = [
   "UNKNOWN_MEMBER",
   "GROUP_MEMBER_FENCED",
   "PARTITION_NOT_OWNED",
+  // The topic was restored or created again since the member read these offsets.
+  "OFFSET_BEYOND_END",
 ];
 
 export async function consume<Data>(
