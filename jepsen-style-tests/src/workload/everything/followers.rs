@@ -126,7 +126,7 @@ impl Session {
         };
         let note_lines = async {
             while let Some(line) = lines.recv().await {
-                has_started.set(true);
+                has_started.set(has_started.get() || line.starts_with("running"));
                 self.shared.note(line);
             }
         };
