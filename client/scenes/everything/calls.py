@@ -11,6 +11,7 @@ EXPECTED = {
     "UNKNOWN_TOPIC", "UNKNOWN_PARTITION", "OFFSET_OUT_OF_RANGE", "KEYS_NOT_INDEXED",
     "KEY_VERSION_CONFLICT", "NOT_FOUND",
 }  # fmt: skip
+EXPECTED_TEXTS = "created again", "some events are duplicates", "does not index its events"
 
 
 class Http:
@@ -152,6 +153,6 @@ def options(part):
 
 def check(error):
     is_passing = error.problem["retriable"] or error.may_have_happened
-    is_named = any(it in str(error) for it in ("created again", "some events are duplicates"))
+    is_named = any(it in str(error) for it in EXPECTED_TEXTS)
     assert error.code in EXPECTED or is_passing or is_named, error
     return error

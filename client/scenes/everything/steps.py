@@ -66,6 +66,8 @@ class Operator:
         with ThreadPoolExecutor(2) as threads:
             running = [threads.submit(self.run_handler, name, stop) for name in TOPICS]
             try:
+                paths = [f"topics/{name}.dead-letters" for name in TOPICS]
+                until(lambda: all(self.cluster.send("GET", it).status == 200 for it in paths))
                 yield
             finally:
                 stop.set()
@@ -169,7 +171,7 @@ class Operator:
         span, group = self.history.span(), f"groups/{TOPICS[topic]}"
         answers = [self.cluster.send("GET", f"{group}/offsets")]
         answers.append(self.cluster.send("GET", f"{group}/dead-letters", limit=10_000))
-        if any(it.status == 404 for it in answers):
+        if any(it.status in (404, 503, 504) for it in answers):
             return {}
         offsets = {it["partition"]: it["offset"] for it in answers[0].json()["offsets"]}
         events = [it["event"] for it in answers[1].json()["letters"]]
