@@ -8,6 +8,7 @@ use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 use tokio::time::{Instant, timeout_at};
 
 use super::group::RaftGroup;
+use super::types::Vote;
 use node_runtime::limits;
 
 /// How a replica starts an election.
@@ -64,8 +65,8 @@ impl RaftGroup {
             if metrics.state == ServerState::Leader || !is_voter {
                 return;
             }
-            let vote = metrics.vote;
-            vote.committed.then(|| TransferLeaderRequest::new(vote, self.replica().0, None))
+            let (vote, me) = (metrics.vote, self.replica().0);
+            is_for_another_leader(vote, me).then(|| TransferLeaderRequest::new(vote, me, None))
         };
         let handed = match request {
             Some(request) => self.raft().handle_transfer_leader(request).await,
@@ -104,5 +105,22 @@ impl RaftGroup {
         if own_vote {
             self.elect().await;
         }
+    }
+}
+
+/// Whether a stored vote names a leader to take over from. A leader that has restarted still has
+/// its own vote stored as committed, but openraft ignores a transfer from that.
+fn is_for_another_leader(vote: Vote, me: u64) -> bool {
+    vote.committed && vote.leader_id.voted_for != me
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restarted_leader_does_not_take_over_from_itself() {
+        let votes = [Vote::new_committed(7, 5), Vote::new_committed(7, 6), Vote::new(7, 5)];
+        assert_eq!(votes.map(|vote| is_for_another_leader(vote, 6)), [true, false, false]);
     }
 }
