@@ -1,10 +1,12 @@
 //! Keeps a write of letters from bringing back what an erasure has removed.
 //!
 //! An erasure hides only the copies that the topic has by then, and no condition can fence an
-//! append against it. So a writer reads a letter's *source* before it writes, and again afterwards:
-//! the letter's own last record, or for a new letter its event.
+//! append against it. So a writer reads a letter's *source* before it writes: the letter's own last
+//! record, or for a new letter its event. Afterwards it asks for the erasures that this read may
+//! have missed. A later erasure reaches the letter by itself.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quipu_proto::v1::ErasedKey;
 use ring::digest::{SHA256, digest};
@@ -16,6 +18,21 @@ use crate::{AppendRecord, ConsumedRecord, ReadError, TopicPartition};
 /// Limits the erasures after one write. Further letters are left to their tombstones.
 const ERASURES_MAX: usize = 16;
 
+/// For each topic with sources, the id through which its erasures are known to hide their keys.
+#[derive(Debug, Default)]
+pub(super) struct Hidden(Mutex<BTreeMap<String, u64>>);
+
+impl Hidden {
+    fn ids(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn id_last(&self, topics: &BTreeSet<String>) -> u64 {
+        let ids = self.ids();
+        topics.iter().map(|topic| ids.get(topic).copied().unwrap_or(0)).min().unwrap_or(0)
+    }
+}
+
 impl DeadLetters {
     /// Writes the records of the letters whose sources are there, and returns how many those are.
     pub(super) async fn write_unless_erased<const N: usize>(
@@ -23,28 +40,45 @@ impl DeadLetters {
         letters: &[DeadLetter],
         records: impl Fn(&DeadLetter) -> [AppendRecord; N],
     ) -> Result<usize, DeadLetterError> {
-        let (present, _) = self.split_by_source(letters.iter().collect()).await?;
+        let topics = BTreeSet::from_iter(letters.iter().map(|letter| self.source(letter).0.topic));
+        let after_id = self.hidden.id_last(&topics);
+        let (mut present, _) = self.split_by_source(letters.iter().collect()).await?;
         let count = present.len();
+        if count == 0 {
+            return Ok(0);
+        }
         let all = Vec::from_iter(present.iter().flat_map(|letter| records(letter)));
         // A write that has failed may have been stored too.
         let written = self.write(all).await;
+        let keys = self.erased_copies(topics, after_id).await?;
+        present.retain(|letter| is_erased(&letter.record, &keys));
+        // The other events have followed the erasure of their key.
         let (_, gone) = self.split_by_source(present).await?;
-        let erased_count = self.erase_again(gone).await?;
-        written.map(|()| count - erased_count)
+        self.erase_again(&gone).await?;
+        written.map(|()| count - gone.len())
     }
 
-    /// Removes those of these letters whose keys have an open erasure, and returns their count.
-    /// The sources of the others were only compacted.
-    async fn erase_again(&self, mut letters: Vec<&DeadLetter>) -> Result<usize, DeadLetterError> {
-        if letters.is_empty() {
-            return Ok(0);
-        }
-        let admin = self.client.admin();
-        let keys = match Box::pin(admin.erased_keys(&[&self.topic], 0)).await {
+    /// The erased keys of the letters' topic after an id, once the topics of the sources hide them.
+    async fn erased_copies(
+        &self,
+        topics: BTreeSet<String>,
+        after_id: u64,
+    ) -> Result<Vec<ErasedKey>, DeadLetterError> {
+        let all = Vec::from_iter(topics.iter().chain([&self.topic]).map(String::as_str));
+        let listed = match Box::pin(self.client.admin().erased_keys(&all, after_id)).await {
+            Ok(listed) => listed.unwrap_or_default(),
             Err(error) if error.retriable() => return Err(error.into()),
-            listed => listed.ok().flatten().unwrap_or_default().keys,
+            Err(error) => {
+                tracing::warn!(topic = self.topic, %error, "a letter may have outlived its erasure");
+                return Ok(Vec::new());
+            }
         };
-        letters.retain(|letter| is_erased(&letter.record, &keys));
+        self.hidden.ids().extend(topics.into_iter().map(|topic| (topic, listed.id_last)));
+        Ok(listed.keys.into_iter().filter(|key| key.topic == self.topic).collect())
+    }
+
+    async fn erase_again(&self, letters: &[&DeadLetter]) -> Result<(), DeadLetterError> {
+        let admin = self.client.admin();
         self.write(letters.iter().map(|letter| format::tombstone(letter)).collect()).await?;
         for letter in letters.iter().take(ERASURES_MAX) {
             let erased = Box::pin(admin.erase(&self.topic, letter.origin(), false)).await;
@@ -54,7 +88,7 @@ impl DeadLetters {
                 break;
             }
         }
-        Ok(letters.len())
+        Ok(())
     }
 
     /// Returns the letters whose sources are there, and those whose sources are gone.

@@ -82,7 +82,7 @@ impl Index {
     /// The same index, which makes its calls with another login.
     #[must_use]
     pub fn with_client(&self, client: &Client) -> Index {
-        let topic = DeadLetters { client: client.clone(), topic: self.topic.topic.clone() };
+        let topic = DeadLetters { client: client.clone(), ..self.topic.clone() };
         Index { topic, state: self.state.clone() }
     }
 

@@ -28,32 +28,6 @@ pub(super) struct Erased {
     digests: BTreeMap<Vec<u8>, (Bytes, BTreeSet<Bytes>)>,
 }
 
-/// What has happened since the task has asked for the last time but one. An erasure begins in the
-/// state's topic just before it begins in the input, so they may be in successive answers.
-#[derive(Default)]
-pub(super) struct Recent {
-    /// The hashes of the committed keys, before the last answer and after it.
-    committed: [Vec<u64>; 2],
-    /// The last answer had an erasure in the state's topic.
-    was_state_erased: bool,
-}
-
-impl Recent {
-    pub(super) fn note_commit(&mut self, key: &[u8]) {
-        self.committed[1].push(xxh3_64(key));
-    }
-
-    /// Takes an answer. If the nodes have erased in the state's topic, it returns the keys whose
-    /// commits may have overtaken that.
-    fn note_answer(&mut self, is_state_erased: bool) -> Option<BTreeSet<u64>> {
-        let is_erased = std::mem::replace(&mut self.was_state_erased, is_state_erased);
-        let hashes = || self.committed.iter().flatten().copied().collect();
-        let overtaking = (is_erased || is_state_erased).then(hashes);
-        self.committed = [std::mem::take(&mut self.committed[1]), Vec::new()];
-        overtaking
-    }
-}
-
 impl Erased {
     pub(super) fn is_empty(&self) -> bool {
         self.digests.is_empty() && !self.is_incomplete
@@ -86,10 +60,12 @@ impl Task<'_> {
         if inputs.peek().is_none() && !is_timer_due && !is_overdue {
             return Ok(());
         }
-        let (erased, state) = (self.list_erasures().await?, self.context.rules.state_topic());
-        let has_state_topic = |erased: &Erased| erased.digests.contains_key(state.as_bytes());
-        let overtaking = self.recent.note_answer(erased.as_ref().is_some_and(has_state_topic));
+        let erased = self.list_erasures().await?;
+        let committed = std::mem::take(&mut self.recently_committed);
         let Some(erased) = erased else { return Ok(()) };
+        let state = self.context.rules.state_topic();
+        let is_state_erased = erased.digests.contains_key(state.as_bytes());
+        let overtaking = is_state_erased.then(|| BTreeSet::from_iter(committed));
         if erased.is_incomplete && has_state && self.erasure_id.is_some() {
             let source = "an erasure may have changed its state".into();
             return Err(RunError::Cluster { source, may_pass: true });
@@ -147,20 +123,5 @@ impl Task<'_> {
         }
         self.erasure_id = Some(erased.id_last);
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_commit_may_overtake_an_erasure_until_the_second_answer_after_it() {
-        let mut recent = Recent::default();
-        recent.note_commit(b"old");
-        assert_eq!([recent.note_answer(false), recent.note_answer(false)], [None, None]);
-        recent.note_commit(b"new");
-        let new = Some(BTreeSet::from([xxh3_64(b"new")]));
-        assert_eq!([true, false, false].map(|it| recent.note_answer(it)), [new.clone(), new, None]);
     }
 }

@@ -18,7 +18,6 @@ use quipu_client::{
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
-use self::erasures::Recent;
 use crate::checkpoint::{Checkpoint, Resume, Versioned, task_key};
 use crate::engine::Engine;
 use crate::engine::originals::{self, COPY_OF};
@@ -59,7 +58,8 @@ pub(crate) struct Task<'a> {
     /// As in its checkpoint, and when the task has last asked for erasures.
     erasure_id: Option<u64>,
     erasures_at: Instant,
-    recent: Recent,
+    /// The hashes of the keys whose states it has committed since it has last asked for erasures.
+    recently_committed: Vec<u64>,
     outputs: Outputs,
     /// Its outputs can go to more partitions than a transaction may have.
     is_wide: bool,
@@ -208,7 +208,7 @@ impl Task<'_> {
             committed_at: Instant::now(),
             erasure_id: checkpoint.erasure_id,
             erasures_at: Instant::now(),
-            recent: Recent::default(),
+            recently_committed: Vec::new(),
             outputs: Outputs::default(),
             is_wide: counts.sum::<usize>() > PARTITIONS_FULL,
             suspect_count,
@@ -340,7 +340,7 @@ impl Task<'_> {
             if entry.is_none() && is_planted("rule-state-stays") {
                 return;
             }
-            self.recent.note_commit(key);
+            self.recently_committed.push(xxh3_64(key));
             let tombstone = ProduceRecord {
                 topic: topic.clone(),
                 partition: Some(self.slot),

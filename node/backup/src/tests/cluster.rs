@@ -118,10 +118,8 @@ impl Cluster {
             within_ms: 0,
         };
         let names = vec![(salt, KeyDigest::of(salt, b"ada"))];
-        self.apply(MetadataCommand::EraseRelatives(EraseRelatives {
-            requests: vec![erase],
-            names,
-        }));
+        let originals = EraseRelatives { requests: vec![erase], names };
+        self.apply(MetadataCommand::EraseEverywhere(vec![originals]));
     }
 
     pub(super) fn complete_erasures(&mut self) {

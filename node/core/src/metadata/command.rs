@@ -54,7 +54,7 @@ const KIND_REPORT_ERASURES: u8 = 42;
 const KIND_INIT_SIGNING_KEY: u8 = 43;
 const KIND_SKIP_PRODUCER_IDS: u8 = 44;
 const KIND_RECOVER: u8 = 45;
-const KIND_ERASE_RELATIVES: u8 = 46;
+const KIND_ERASE_EVERYWHERE: u8 = 46;
 const KIND_BACKUP: u8 = 47;
 const KIND_RESTORE: u8 = 48;
 
@@ -135,8 +135,9 @@ pub enum MetadataCommand {
     },
     /// Begins the erasure of a key.
     Erase(Erase),
-    /// Begins the erasure of a key in all topics that have or had one name.
-    EraseRelatives(EraseRelatives),
+    /// Begins the erasure of a key for each [holder](super::MetadataState::holders_of_copies) of
+    /// its copies, and last for its own topic. Refused if those or their relatives have changed.
+    EraseEverywhere(Vec<EraseRelatives>),
     /// Changes what the cluster knows of its backup.
     Backup(BackupCommand),
     /// Begins or ends a restore.
@@ -214,7 +215,7 @@ impl MetadataCommand {
             MetadataCommand::SkipProducerIds { .. } | MetadataCommand::Recover(_) => {
                 FeatureLevel::OBJECT_STORE
             }
-            MetadataCommand::EraseRelatives(_)
+            MetadataCommand::EraseEverywhere(_)
             | MetadataCommand::Backup(_)
             | MetadataCommand::Restore(_) => FeatureLevel::BACKUP_RECORD,
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
@@ -281,7 +282,7 @@ impl MetadataCommand {
             MetadataCommand::InitSigningKey(_) => KIND_INIT_SIGNING_KEY,
             MetadataCommand::SkipProducerIds { .. } => KIND_SKIP_PRODUCER_IDS,
             MetadataCommand::Recover(_) => KIND_RECOVER,
-            MetadataCommand::EraseRelatives(_) => KIND_ERASE_RELATIVES,
+            MetadataCommand::EraseEverywhere(_) => KIND_ERASE_EVERYWHERE,
             MetadataCommand::Backup(_) => KIND_BACKUP,
             MetadataCommand::Restore(_) => KIND_RESTORE,
         }
@@ -349,7 +350,7 @@ impl MetadataCommand {
             MetadataCommand::InitSigningKey(key) => writer.raw(&key.0),
             MetadataCommand::SkipProducerIds { known_end } => writer.u64(*known_end),
             MetadataCommand::Recover(recover) => recover.write(writer),
-            MetadataCommand::EraseRelatives(erase) => erase.write(writer),
+            MetadataCommand::EraseEverywhere(all) => EraseRelatives::write_all(writer, all),
             MetadataCommand::Backup(command) => command.write(writer),
             MetadataCommand::Restore(command) => command.write(writer),
         }
@@ -438,7 +439,9 @@ impl MetadataCommand {
             KIND_INIT_SIGNING_KEY => MetadataCommand::InitSigningKey(SigningKey(reader.array()?)),
             KIND_SKIP_PRODUCER_IDS => MetadataCommand::SkipProducerIds { known_end: reader.u64()? },
             KIND_RECOVER => MetadataCommand::Recover(Recover::read(reader)?),
-            KIND_ERASE_RELATIVES => MetadataCommand::EraseRelatives(EraseRelatives::read(reader)?),
+            KIND_ERASE_EVERYWHERE => {
+                MetadataCommand::EraseEverywhere(EraseRelatives::read_all(reader)?)
+            }
             KIND_BACKUP => MetadataCommand::Backup(BackupCommand::read(reader)?),
             KIND_RESTORE => MetadataCommand::Restore(RestoreCommand::read(reader)?.into()),
             kind => return Err(reader.unknown_kind(kind)),

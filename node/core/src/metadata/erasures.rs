@@ -47,7 +47,7 @@ pub struct Erasure {
 /// A request to erase a key in a topic and its [relatives](MetadataState::relatives).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EraseRelatives {
-    /// One for each, in their order. The command is refused if they have changed.
+    /// One for each, in their order.
     pub requests: Vec<Erase>,
     /// The key's digest for each name of the first topic, with the [salt](super::salt_of_name), and
     /// likewise that of its [copies](super::salt_of_copies).
@@ -96,25 +96,58 @@ impl MetadataState {
         self.backup.unrecorded.iter().cloned().chain(open)
     }
 
-    pub(super) fn erase_relatives(&mut self, erase: &EraseRelatives) -> MetadataOutcome {
-        let EraseRelatives { requests, names } = erase;
-        let Some(first) = requests.first() else { return MetadataOutcome::UnknownTopic };
-        if let Some((id, _)) = self.open_erasures().find(|(_, it)| it.request == *first) {
+    /// The topics with copies of the events that an erasure in `topic` reaches, each with the name
+    /// in its `copies.of`. Of topics that are relatives it has one, which stands for the others.
+    #[must_use]
+    pub fn holders_of_copies(&self, topic: &TopicName) -> Vec<(&TopicName, &str)> {
+        let names = self.erased_names(topic);
+        let (mut reached, mut found) = (BTreeSet::new(), Vec::new());
+        for (holder, record) in self.all_topics() {
+            for origin in record.config.origins().filter(|origin| names.contains(origin)) {
+                if !reached.contains(&(holder, origin)) {
+                    reached.extend(self.relatives(holder).iter().map(|(name, _)| (*name, origin)));
+                    found.push((holder, origin));
+                }
+            }
+        }
+        found
+    }
+
+    /// The names that the topics have or had which an erasure in `topic` reaches.
+    #[must_use]
+    pub fn erased_names(&self, topic: &TopicName) -> BTreeSet<&str> {
+        let relatives = self.relatives(topic).into_iter();
+        relatives.flat_map(|(name, record)| record.names(name)).map(TopicName::as_str).collect()
+    }
+
+    /// Begins all these erasures or none. Their ids are successive, and the outcome has the first
+    /// of the originals.
+    pub(super) fn erase_everywhere(&mut self, all: &[EraseRelatives]) -> MetadataOutcome {
+        let Some(own) = all.last().and_then(|originals| originals.requests.first()) else {
+            return MetadataOutcome::UnknownTopic;
+        };
+        if let Some((id, _)) = self.open_erasures().find(|(_, it)| it.request == *own) {
             return MetadataOutcome::ErasureBegun { id };
         }
-        let relatives = self.relatives(&first.topic).into_iter().map(|(_, topic)| topic.id);
-        if !relatives.eq(requests.iter().map(|request| request.topic_id)) {
+        let holders = self.holders_of_copies(&own.topic).into_iter().map(|(holder, _)| holder);
+        let topics = holders.chain([&own.topic]).flat_map(|topic| self.relatives(topic));
+        let requests = all.iter().flat_map(|it| &it.requests);
+        if !topics.map(|(_, topic)| topic.id).eq(requests.clone().map(|it| it.topic_id)) {
             return MetadataOutcome::SettingsStale;
         }
-        if !self.has_room_for_erasures(requests.len(), names.len()) {
+        if !self.has_room_for_erasures(requests.count(), all.iter().map(|it| it.names.len()).sum())
+        {
             return MetadataOutcome::ErasuresFull;
         }
-        let id = self.erasure_id_last() + 1;
-        for request in requests {
-            self.erase(request);
-        }
-        for (salt, digest) in names.iter().copied() {
-            self.keep_for_backup(ErasedKey { id, salt, digest, partitions: None });
+        let mut id = 0;
+        for EraseRelatives { requests, names } in all {
+            id = self.erasure_id_last() + 1;
+            for request in requests {
+                self.begin_erasure(request);
+            }
+            for (salt, digest) in names.iter().copied() {
+                self.keep_for_backup(ErasedKey { id, salt, digest, partitions: None });
+            }
         }
         MetadataOutcome::ErasureBegun { id }
     }
@@ -129,13 +162,17 @@ impl MetadataState {
         if !self.has_room_for_erasures(1, 0) {
             return MetadataOutcome::ErasuresFull;
         }
+        self.begin_erasure(request);
+        MetadataOutcome::ErasureBegun { id: self.erasure_id_last() }
+    }
+
+    fn begin_erasure(&mut self, request: &Erase) {
         let id = self.erasure_id_last() + 1;
         let (removed, swept) = Default::default();
         let erasure =
             Erasure { request: request.clone(), removed, removed_index: 0, swept, done_ms: None };
         Arc::make_mut(&mut self.erasures).insert(id, Arc::new(erasure));
         self.keep_for_backup(self.erased_key(id, request));
-        MetadataOutcome::ErasureBegun { id }
     }
 
     fn has_room_for_erasures(&self, topics: usize, names: usize) -> bool {
@@ -251,18 +288,22 @@ impl Erase {
 }
 
 impl EraseRelatives {
-    pub(super) fn write(&self, writer: &mut Writer) {
-        writer.list(&self.requests, GROUPS_MAX, |writer, request| request.write(writer));
-        writer.list(&self.names, NAMES_MAX, |writer, (salt, digest)| {
-            salt.write(writer);
-            writer.raw(&digest.0);
+    pub(super) fn write_all(writer: &mut Writer, all: &[EraseRelatives]) {
+        writer.list(all, ERASURES_OPEN_MAX, |writer, EraseRelatives { requests, names }| {
+            writer.list(requests, GROUPS_MAX, |writer, request| request.write(writer));
+            writer.list(names, NAMES_MAX, |writer, (salt, digest)| {
+                salt.write(writer);
+                writer.raw(&digest.0);
+            });
         });
     }
 
-    pub(super) fn read(reader: &mut Reader) -> Result<EraseRelatives, DecodeError> {
+    pub(super) fn read_all(reader: &mut Reader) -> Result<Vec<EraseRelatives>, DecodeError> {
         let name = |reader: &mut Reader| Ok((TopicId::read(reader)?, KeyDigest(reader.array()?)));
-        let requests = reader.list(GROUPS_MAX, 56, Erase::read)?;
-        Ok(EraseRelatives { requests, names: reader.list(NAMES_MAX, 32, name)? })
+        reader.list(ERASURES_OPEN_MAX, 8, |reader| {
+            let requests = reader.list(GROUPS_MAX, 56, Erase::read)?;
+            Ok(EraseRelatives { requests, names: reader.list(NAMES_MAX, 32, name)? })
+        })
     }
 }
 

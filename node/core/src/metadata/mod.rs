@@ -245,7 +245,7 @@ impl MetadataState {
                 self.set_kafka_address(*node, address.as_ref())
             }
             MetadataCommand::Erase(request) => self.erase(request),
-            MetadataCommand::EraseRelatives(erase) => self.erase_relatives(erase),
+            MetadataCommand::EraseEverywhere(all) => self.erase_everywhere(all),
             MetadataCommand::Backup(command) => self.change_backup(at.index, command),
             MetadataCommand::Restore(command) => self.restore(command),
             MetadataCommand::ReportErasures(report) => self.report_erasures(at.index, report),

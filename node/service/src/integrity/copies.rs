@@ -7,7 +7,6 @@ use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
 use node_core::ids::TopicName;
 use node_core::metadata::MetadataState;
-use node_core::partition::key_of_copies;
 use node_core::settings::{Edit, EditKind};
 use node_core::topic_config::COPIES_OF;
 use quipu_proto::v1;
@@ -71,35 +70,6 @@ pub(crate) fn origins<'a>(metadata: &'a MetadataState, topic: &str) -> BTreeSet<
     found
 }
 
-/// The names that the topics have or had which an erasure in `topic` reaches.
-pub(super) fn erased_names<'a>(
-    metadata: &'a MetadataState,
-    topic: &TopicName,
-) -> BTreeSet<&'a str> {
-    let relatives = metadata.relatives(topic).into_iter();
-    relatives.flat_map(|(name, record)| record.names(name)).map(TopicName::as_str).collect()
-}
-
-/// The topics with copies of a key's events, each with the key that stands for those. Of topics
-/// that are relatives it has one, since an erasure there reaches the others.
-pub(super) fn to_erase(
-    metadata: &MetadataState,
-    topic: &TopicName,
-    key: &[u8],
-) -> Vec<(TopicName, Vec<u8>)> {
-    let names = erased_names(metadata, topic);
-    let (mut reached, mut found) = (BTreeSet::new(), Vec::new());
-    for (holder, record) in metadata.all_topics() {
-        for origin in record.config.origins().filter(|origin| names.contains(origin)) {
-            if !reached.contains(&(holder, origin)) {
-                reached.extend(metadata.relatives(holder).iter().map(|(name, _)| (*name, origin)));
-                found.push((holder.clone(), key_of_copies(origin.as_bytes(), key)));
-            }
-        }
-    }
-    found
-}
-
 /// Says where an erasure that has reached these `holders` may leave copies.
 pub(super) fn unreached(
     metadata: &MetadataState,
@@ -118,7 +88,8 @@ pub(super) fn unreached(
         }
         if let Some(rules) = rules_of(metadata, name).filter(|_| holders.contains(name)) {
             found.insert(format!(
-                "the rules {rules} keep their outputs, and what they have folded with `by`"
+                "the rules {rules} keep their outputs, what they have folded with `by`, and an \
+                 event that they were rejecting during this call"
             ));
         }
     }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
 use node_core::ids::TopicName;
+use node_core::limits::ERASURES_OPEN_MAX;
 use node_core::metadata::{
     Erase, EraseRelatives, MetadataCommand, MetadataOutcome, MetadataState, salt_of_copies,
     salt_of_name,
@@ -96,16 +97,7 @@ pub async fn list_erased_keys(
 
 impl Eraser<'_> {
     async fn run(&mut self, topic: &TopicName, key: &[u8]) -> ApiResult<v1::Erasure> {
-        self.allow_relatives(topic)?;
-        // The copies go BEFORE the originals, so that a listed erasure has reached them too.
-        let mut of_copies = Begun::new();
-        for (holder, key) in copies::to_erase(&self.metadata, topic, key) {
-            match self.begin(&holder, &key, false).await {
-                Err(error) if error.code == ErrorCode::UnknownTopic => {}
-                begun => of_copies.extend(begun?),
-            }
-        }
-        let own = self.begin(topic, key, true).await?;
+        let (of_copies, own) = self.begin(topic, key).await?;
         let (node, id, all) = (&self.node, own[0].0, [&own[..], &of_copies].concat());
         // A restore hides the key once the backup has the erasure.
         let (survey, ()) = futures::join!(
@@ -133,31 +125,31 @@ impl Eraser<'_> {
         Ok(erasure)
     }
 
-    fn allow_relatives(&self, topic: &TopicName) -> ApiResult<()> {
-        let mut relatives = self.metadata.relatives(topic).into_iter();
-        relatives.try_for_each(|(name, _)| self.ctx.allow(Operation::Delete, access::topic(name)))
-    }
-
-    /// Begins one erasure in `topic`, which is the first, and one in each of its relatives. The
-    /// permission for the originals covers their copies.
-    async fn begin(
-        &mut self,
-        topic: &TopicName,
-        key: &[u8],
-        is_original: bool,
-    ) -> ApiResult<Begun> {
+    /// Returns the erasures of the copies, and those of `topic`, which is the first, and its
+    /// relatives. The permission for the originals covers their copies.
+    async fn begin(&mut self, topic: &TopicName, key: &[u8]) -> ApiResult<(Begun, Begun)> {
         loop {
-            // Copies are also erased in a topic that is being restored.
-            let serves = self.metadata.topics().contains_key(topic);
-            if !serves && (is_original || self.metadata.any_topic(topic).is_none()) {
+            if !self.metadata.topics().contains_key(topic) {
                 return Err(ApiError::unknown_topic(topic.as_str()));
             }
-            if is_original {
-                self.allow_relatives(topic)?;
+            for (name, _) in self.metadata.relatives(topic) {
+                self.ctx.allow(Operation::Delete, access::topic(name))?;
             }
-            let (command, requests) = self.command(topic, key, is_original);
+            let (copies, own) = (self.copies(topic, key), self.originals(topic, key));
+            let of_copies = Vec::from_iter(copies.iter().flat_map(|it| it.requests.clone()));
+            let (requests, copy_count) = (own.requests.clone(), of_copies.len());
+            if copy_count + requests.len() > ERASURES_OPEN_MAX {
+                return Err(ApiError::of_outcome(MetadataOutcome::ErasuresFull, topic.as_str()));
+            }
+            let command = match self.metadata.level() < FeatureLevel::BACKUP_RECORD {
+                true => MetadataCommand::Erase(requests[0].clone()),
+                false => MetadataCommand::EraseEverywhere([copies, vec![own]].concat()),
+            };
             match propose(&self.node, command, Repeat::Harmless, self.deadline).await? {
-                MetadataOutcome::ErasureBegun { id } => return Ok((id..).zip(requests).collect()),
+                MetadataOutcome::ErasureBegun { id } => {
+                    let of_copies = (id.saturating_sub(copy_count as u64)..).zip(of_copies);
+                    return Ok((of_copies.collect(), (id..).zip(requests).collect()));
+                }
                 MetadataOutcome::SettingsStale if Instant::now() < self.deadline => {}
                 MetadataOutcome::SettingsStale => return Err(ApiError::too_late("the erasure")),
                 refused => return Err(ApiError::of_outcome(refused, topic.as_str())),
@@ -166,34 +158,36 @@ impl Eraser<'_> {
         }
     }
 
-    /// Also returns its request for each topic that it reaches; that of `topic` is the first.
-    fn command(
-        &self,
-        topic: &TopicName,
-        key: &[u8],
-        is_original: bool,
-    ) -> (MetadataCommand, Vec<Erase>) {
-        let (metadata, relatives) = (&self.metadata, self.metadata.relatives(topic));
-        let requests = Vec::from_iter(relatives.iter().map(|(name, record)| Erase {
+    fn copies(&self, topic: &TopicName, key: &[u8]) -> Vec<EraseRelatives> {
+        let holders = self.metadata.holders_of_copies(topic).into_iter();
+        let key = |origin: &str| key_of_copies(origin.as_bytes(), key);
+        holders.map(|(holder, origin)| self.in_relatives(holder, &key(origin))).collect()
+    }
+
+    fn originals(&self, topic: &TopicName, key: &[u8]) -> EraseRelatives {
+        let mut erase = self.in_relatives(topic, key);
+        // For a topic with copies that is deleted now, and restored later.
+        erase.names.extend(self.metadata.erased_names(topic).into_iter().map(|name| {
+            let salt = salt_of_copies(name);
+            (salt, KeyDigest::of(salt, &key_of_copies(name.as_bytes(), key)))
+        }));
+        erase
+    }
+
+    /// `topic` must exist, if only for a restore.
+    fn in_relatives(&self, topic: &TopicName, key: &[u8]) -> EraseRelatives {
+        let relatives = self.metadata.relatives(topic);
+        let requests = relatives.iter().map(|(name, record)| Erase {
             topic: (*name).clone(),
             topic_id: record.id,
             partitions: u32::try_from(record.partitions.len()).unwrap_or(u32::MAX),
             key: KeyDigest::of(record.salt(), key),
             requested_ms: self.requested_ms,
-            within_ms: if self.now { 0 } else { metadata.settings().erase_within_ms() },
-        }));
-        if metadata.level() < FeatureLevel::BACKUP_RECORD {
-            return (MetadataCommand::Erase(requests[0].clone()), requests);
-        }
+            within_ms: if self.now { 0 } else { self.metadata.settings().erase_within_ms() },
+        });
         let salts = relatives[0].1.names(topic).into_iter().map(salt_of_name);
-        let mut names = Vec::from_iter(salts.map(|salt| (salt, KeyDigest::of(salt, key))));
-        // For a topic with copies that is deleted now, and restored later.
-        for name in copies::erased_names(metadata, topic).into_iter().filter(|_| is_original) {
-            let salt = salt_of_copies(name);
-            names.push((salt, KeyDigest::of(salt, &key_of_copies(name.as_bytes(), key))));
-        }
-        let command = EraseRelatives { requests: requests.clone(), names };
-        (MetadataCommand::EraseRelatives(command), requests)
+        let names = salts.map(|salt| (salt, KeyDigest::of(salt, key))).collect();
+        EraseRelatives { requests: requests.collect(), names }
     }
 }
 

@@ -8,6 +8,7 @@ use node_core::metadata::{
 use node_core::partition::{Clean, CleanStep, KeyDigest};
 use node_core::settings::Scope;
 use node_core::stamp;
+use node_core::topic_config::COPIES_OF;
 
 use super::events::is_golden;
 use super::*;
@@ -78,16 +79,20 @@ fn finish_restore(plan: &str, erasure_id_last: u64) -> MetadataCommand {
 }
 
 fn erase(state: &MetadataState) -> MetadataCommand {
-    let requests = state.relatives(&topic()).into_iter().map(|(name, record)| Erase {
-        topic: name.clone(),
-        topic_id: record.id,
-        partitions: 1,
-        key: KeyDigest::of(record.salt(), b"ada"),
-        requested_ms: 1,
-        within_ms: 0,
-    });
-    let names = vec![(salt_of_name(&topic()), KeyDigest::of(salt_of_name(&topic()), b"ada"))];
-    MetadataCommand::EraseRelatives(EraseRelatives { requests: requests.collect(), names })
+    let holders = state.holders_of_copies(&topic()).into_iter().map(|(holder, _)| holder.clone());
+    let in_relatives = |topic: TopicName| {
+        let requests = state.relatives(&topic).into_iter().map(|(name, record)| Erase {
+            topic: name.clone(),
+            topic_id: record.id,
+            partitions: 1,
+            key: KeyDigest::of(record.salt(), b"ada"),
+            requested_ms: 1,
+            within_ms: 0,
+        });
+        let names = vec![(salt_of_name(&topic), KeyDigest::of(salt_of_name(&topic), b"ada"))];
+        EraseRelatives { requests: requests.collect(), names }
+    };
+    MetadataCommand::EraseEverywhere(holders.chain([topic()]).map(in_relatives).collect())
 }
 
 #[test]
@@ -114,7 +119,7 @@ fn the_commands_and_the_snapshot_have_their_golden_bytes() {
         assert_eq!(apply(&mut state, &command), MetadataOutcome::Configured);
     }
     let erase = erase(&state);
-    is_golden("erase-relatives", &erase.encode());
+    is_golden("erase-everywhere", &erase.encode());
     apply(&mut state, &erase);
     is_golden("metadata-with-restore", &state.encode_snapshot());
 }
@@ -144,6 +149,28 @@ fn a_restored_topic_is_hidden_until_it_obeys_every_erasure() {
     assert_eq!(state.restores().finished.len(), 1);
     apply(&mut state, &MetadataCommand::DeleteTopic { name: copy(), id: COPY_ID });
     assert_eq!(state.restores().finished, []);
+}
+
+#[test]
+fn an_erasure_begins_in_one_step_with_that_of_copies_whose_restore_has_overtaken_it() {
+    let mut state = cluster();
+    let (MetadataCommand::Restore(mut begin), stale) = (begin_restore(&state), erase(&state))
+    else {
+        panic!("it begins a restore");
+    };
+    let RestoreCommand::Begin { topics, .. } = &mut *begin else { panic!("it begins a restore") };
+    let config = TopicConfig::from_pairs([(COPIES_OF, topic().as_str())]).unwrap();
+    *topics = vec![(CreateTopic { config, ..create_copy() }, Lineage::default())];
+    apply(&mut state, &MetadataCommand::Restore(begin));
+    assert_eq!(apply(&mut state, &stale), MetadataOutcome::SettingsStale);
+    assert_eq!(state.erasure_id_last(), 0);
+
+    let erase = erase(&state);
+    for _ in 0..2 {
+        assert_eq!(apply(&mut state, &erase), MetadataOutcome::ErasureBegun { id: 2 });
+    }
+    let open = state.open_erasures().map(|(id, it)| (id, it.request.topic.clone()));
+    assert_eq!(Vec::from_iter(open), [(1, copy()), (2, topic())]);
 }
 
 #[test]
