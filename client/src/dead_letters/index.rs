@@ -117,10 +117,7 @@ impl Index {
             }
         }
         if let Some(anew) = reading.anew.take() {
-            let mut known = self.known();
-            for (topic, lineage) in std::mem::replace(&mut *known, anew).lineages {
-                known.set_lineage(&topic, lineage);
-            }
+            self.known().replace(anew);
         }
         Ok(())
     }

@@ -197,6 +197,20 @@ impl Known {
 
     pub(super) fn set_lineage(&mut self, topic: &str, lineage: Lineage) {
         self.lineages.insert(topic.to_owned(), lineage);
+        self.sort_again();
+    }
+
+    /// Takes the letters and marks that were read anew. The mark that gave a turn may be missing.
+    pub(super) fn replace(&mut self, mut anew: Known) {
+        for (origin, entry) in &mut anew.by_origin {
+            let old = self.by_origin.get(origin).filter(|old| old.place == entry.place);
+            entry.has_turn |= old.is_some_and(|old| old.has_turn);
+        }
+        (self.marks, self.by_origin) = (anew.marks, anew.by_origin);
+        self.sort_again();
+    }
+
+    fn sort_again(&mut self) {
         (self.by_sequence, self.letters_bytes) = (BTreeMap::new(), 0);
         for (origin, entry) in std::mem::take(&mut self.by_origin) {
             self.insert(origin, entry);
@@ -410,6 +424,14 @@ mod tests {
         begin(&mut known, 0, None);
         known.set_lineage("t", Lineage::new("new", Vec::new()));
         assert_eq!(next(&known, &[], 10), Next::Wait, "a lost letter has no turn");
+    }
+
+    #[test]
+    fn a_letter_keeps_its_turn_when_the_topic_is_read_anew_without_the_mark() {
+        let mut known = with_letters();
+        known.give_turns(&TopicPartition::new("t", 0), 0);
+        known.replace(with_letters());
+        assert_eq!(next(&known, &[9], 10), letter("t/0:3"));
     }
 
     #[test]

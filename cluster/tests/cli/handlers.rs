@@ -85,6 +85,20 @@ fn a_command_that_fails_or_hangs_holds_up_only_its_key() {
     assert!(letters(&local, "g").is_empty());
 }
 
+#[test]
+fn a_seek_handles_a_letter_whose_event_was_compacted_from_before_the_first_record() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&words("topic create jobs"), "");
+    local.succeed(&words("append jobs -K :"), "a:1\na:2\n");
+    let consume = "consume jobs -g g --idle-exit 3s --attempts 1 --exec";
+    local.succeed(&words(&format!("{consume} false")), "");
+    local.succeed(&words("topic set jobs cleanup.policy=compact max.compaction.lag.ms=1"), "");
+    until(|| local.succeed(&words("read jobs -f %o"), "").trim() == "1");
+    local.succeed(&words("group seek g --topic jobs --to earliest"), "");
+    assert_eq!(local.succeed(&words(&format!("{consume} cat")), ""), "1\n2\n");
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_retry_brings_no_letter_back_at_whichever_step_an_erasure_meets_it() {
     let folder = tempfile::tempdir().unwrap();

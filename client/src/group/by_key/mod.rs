@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use self::schedule::{Schedule, Unfinished};
 use self::worker::Worker;
+use super::handled::Handled;
 use super::membership::text_of_id;
 use super::process::Work;
 use super::{GroupConsumeError, GroupConsumer, next_batch};
@@ -114,7 +115,7 @@ impl GroupConsumer {
                     continue;
                 }
             }
-            let is_new = |it: &&TopicPartition| schedule.own(it, || self.commits.handled(it));
+            let is_new = |it: &&TopicPartition| schedule.own(it, || self.start_of(it));
             if self.current.keys().filter(is_new).count() > 0 {
                 let topic_ids = self.topic_ids();
                 (refresh, is_fresh) =
@@ -166,14 +167,20 @@ impl GroupConsumer {
         ending.unwrap_or(Ok(())).and(committed.map_err(Into::into))
     }
 
+    /// A prefetch moves the consumer's position past compacted records, whose letters are due.
+    fn start_of(&self, owned: &TopicPartition) -> (u64, Option<Handled>) {
+        let position = self.consumer.position(&owned.topic, owned.partition);
+        let start = position.into_iter().chain(self.commits.committed(owned)).min();
+        (start.unwrap_or(0), self.commits.handled(owned))
+    }
+
     /// Marks the start of the work on new partitions, and tells the schedule how far all are.
     async fn mark_starts(&mut self, schedule: &mut Schedule<'_>) {
         let position = |it: &TopicPartition| self.consumer.position(&it.topic, it.partition);
         schedule.advance(|it| [position(it), self.commits.committed(it)]);
-        let starts = schedule.unbegun().filter_map(|it| Some((it.clone(), position(it)?)));
-        let starts = Vec::from_iter(starts);
-        for ((partition, start), begun) in starts.iter().zip(schedule.index.begin(&starts).await) {
-            schedule.begin(partition, *start, begun.is_stuck);
+        let starts = schedule.unbegun();
+        for ((partition, _), begun) in starts.iter().zip(schedule.index.begin(&starts).await) {
+            schedule.begin(partition, begun.is_stuck);
         }
     }
 
@@ -196,9 +203,9 @@ impl GroupConsumer {
             schedule.halt(halted);
             drop(self.consumer.pause(&halted.topic, halted.partition));
         }
-        let unbegun = Vec::from_iter(schedule.unbegun().cloned());
+        let unbegun = BTreeMap::from_iter(schedule.unbegun());
         let Some(halted) = schedule.take_halted() else { return false };
-        let begun = halted.iter().map(|(it, _)| it).filter(|it| unbegun.binary_search(it).is_err());
+        let begun = halted.iter().map(|(it, _)| it).filter(|it| !unbegun.contains_key(it));
         let begun = Vec::from_iter(begun.cloned());
         if !begun.is_empty() {
             Box::pin(schedule.index.end(&begun)).await;

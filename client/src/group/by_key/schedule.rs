@@ -29,8 +29,10 @@ pub(super) struct Schedule<'a> {
 
 #[derive(Default)]
 struct Partition {
-    /// The offset at which the work began; `None` until that is marked.
-    start: Option<u64>,
+    /// The offset at which the work began.
+    start: u64,
+    /// Whether that is marked, which gives the later letters their turns.
+    is_begun: bool,
     /// The next offset to read, or an earlier one.
     position: u64,
     /// Set while calls are marked, because the last owner has crashed without any progress.
@@ -76,16 +78,18 @@ impl<'a> Schedule<'a> {
         self.record_count < RECORDS_MAX && self.record_bytes < BYTES_MAX
     }
 
-    /// Starts to schedule a partition, without what is `handled`. Returns whether it is new.
+    /// Starts to schedule a partition at an offset, without what is handled beyond that. Returns
+    /// whether it is new.
     pub(super) fn own(
         &mut self,
         topic_partition: &TopicPartition,
-        handled: impl FnOnce() -> Option<Handled>,
+        start: impl FnOnce() -> (u64, Option<Handled>),
     ) -> bool {
         let is_new = !self.partitions.contains_key(topic_partition);
         if is_new {
-            let earlier = handled().map(HandledFilter::from).unwrap_or_default();
-            let partition = Partition { earlier, ..Partition::default() };
+            let (start, handled) = start();
+            let earlier = handled.map(HandledFilter::from).unwrap_or_default();
+            let partition = Partition { start, earlier, ..Partition::default() };
             self.partitions.insert(topic_partition.clone(), partition);
         }
         is_new
@@ -95,14 +99,15 @@ impl<'a> Schedule<'a> {
         self.partitions.keys()
     }
 
-    /// The partitions whose start is not marked yet.
-    pub(super) fn unbegun(&self) -> impl Iterator<Item = &TopicPartition> {
-        self.partitions.iter().filter(|(_, it)| it.start.is_none()).map(|(key, _)| key)
+    /// The partitions whose start is not marked yet, with that start.
+    pub(super) fn unbegun(&self) -> Vec<(TopicPartition, u64)> {
+        let unbegun = self.partitions.iter().filter(|(_, it)| !it.is_begun);
+        unbegun.map(|(key, it)| (key.clone(), it.start)).collect()
     }
 
-    pub(super) fn begin(&mut self, topic_partition: &TopicPartition, start: u64, is_stuck: bool) {
+    pub(super) fn begin(&mut self, topic_partition: &TopicPartition, is_stuck: bool) {
         if let Some(partition) = self.partitions.get_mut(topic_partition) {
-            partition.start = Some(start);
+            partition.is_begun = true;
             partition.is_stuck.store(is_stuck, Ordering::Relaxed);
         }
     }
@@ -112,7 +117,7 @@ impl<'a> Schedule<'a> {
         for (topic_partition, partition) in &mut self.partitions {
             let [position, committed] = offsets(topic_partition);
             partition.position = position.unwrap_or(partition.position);
-            if committed > partition.start {
+            if committed > Some(partition.start) {
                 partition.is_stuck.store(false, Ordering::Relaxed);
             }
         }
@@ -206,15 +211,15 @@ impl<'a> Schedule<'a> {
         let forget = |(topic_partition, partition): (TopicPartition, Partition)| {
             self.record_count -= partition.unfinished.len();
             self.record_bytes -= partition.unfinished.values().map(|it| it.0).sum::<usize>();
-            let from = |&offset_first| Unfinished { offset_first, handled: partition.handled() };
-            (topic_partition, partition.unfinished.keys().next().map(from))
+            let from = |offset_first| Unfinished { offset_first, handled: partition.handled() };
+            (topic_partition, partition.first_unfinished().map(from))
         };
         Some(halted.map(forget).collect())
     }
 
     /// The first unfinished offset of each partition that has one.
     pub(super) fn unfinished(&self) -> impl Iterator<Item = (&TopicPartition, u64)> {
-        self.partitions.iter().filter_map(|(key, it)| Some((key, *it.unfinished.keys().next()?)))
+        self.partitions.iter().filter_map(|(key, it)| Some((key, it.first_unfinished()?)))
     }
 
     /// The partitions in which a finished record follows an unfinished one.
@@ -224,6 +229,11 @@ impl<'a> Schedule<'a> {
 }
 
 impl Partition {
+    /// Before the start is marked, no commit may pass the letters of compacted records.
+    fn first_unfinished(&self) -> Option<u64> {
+        if self.is_begun { self.unfinished.keys().next().copied() } else { Some(self.start) }
+    }
+
     fn handled(&self) -> Option<Handled> {
         let unfinished = self.unfinished.iter().map(|(offset, (_, key))| (*offset, key.as_ref()));
         Handled::of(unfinished, self.finished_end)
