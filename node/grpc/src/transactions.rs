@@ -73,14 +73,13 @@ impl pb::transactions_server::Transactions for PeerTransactionsService {
     }
 
     async fn prepare(&self, request: Request<pb::PrepareRequest>) -> Answer<pb::PrepareResponse> {
-        let pb::PrepareRequest { cluster_id, group, share } = request.into_inner();
-        let node = cluster_node(&self.0, &cluster_id)?;
-        let share = share.ok_or_else(|| Status::invalid_argument("a call without a share"))?;
+        let request = request.into_inner();
+        let node = cluster_node(&self.0, &request.cluster_id)?;
         let refused = |error: ApiError| pb::PrepareResponse {
             error: Some(error.into_error()),
             ..Default::default()
         };
-        let prepared = transactions::prepare_here(&node, GroupId(group), share).await;
+        let prepared = transactions::prepare_here(&node, request).await;
         Ok(Response::new(prepared.unwrap_or_else(refused)))
     }
 }

@@ -20,7 +20,7 @@ const NEW_TOPIC_MS: u64 = 10_000;
 /// A commit, and the Raft groups that its partitions had when it arrived.
 pub(crate) struct Positions {
     pub(crate) commit: CommitOffsets,
-    groups: Vec<GroupId>,
+    pub(crate) groups: Vec<GroupId>,
 }
 
 impl Positions {

@@ -16,7 +16,7 @@ use node_core::transactions::{Action, AtomicCommit, Command, Outcome, Session, T
 use parking_lot::Mutex;
 use quipu_batch::BatchHeader;
 use quipu_proto::peer::v1::prepare_request::Share;
-use quipu_proto::peer::v1::{PreparePart, PrepareResponse};
+use quipu_proto::peer::v1::{PreparePart, PrepareRequest, PrepareResponse};
 use quipu_proto::v1::{AppendAtomicResponse, AtomicPart, ErrorCode};
 use tokio::time::{Instant, sleep};
 
@@ -168,15 +168,8 @@ impl Plan {
         let failure =
             failures.min_by_key(|it| (it.code == ErrorCode::KeyVersionConflict, it.retriable()));
         let mixed = "some events are duplicates, and others are new or lack ids=unique";
-        // AFTER the votes: the group's coordinator discards staged offsets when it sees a deletion.
-        let deleted = || {
-            self.participants.values().find_map(|participant| match participant {
-                Participant::Group(it) => it.check_topics(&self.node.metadata()).err(),
-                Participant::Partition(_) => None,
-            })
-        };
-        let cause = deleted()
-            .or_else(|| failure.cloned())
+        let cause = failure
+            .cloned()
             .or_else(|| (!duplicates.is_empty() && !is_repeat).then(|| ApiError::invalid(mixed)));
 
         let offsets = prepared().filter_map(|part| part.base_offset).collect();
@@ -216,8 +209,9 @@ impl Plan {
         let waits = transaction.number > 0 || self.participants.len() == 1;
         let mut calls = Vec::new();
         for (&group, participant) in &self.participants {
-            let share = participant.share(transaction, waits);
-            calls.push(prepare(&self.node, group, share).map(move |vote| (group, vote)).boxed());
+            let request =
+                PrepareRequest { group: group.0, ..participant.request(transaction, waits) };
+            calls.push(prepare(&self.node, request).map(move |vote| (group, vote)).boxed());
         }
         if !waits {
             return join_all(calls).await.into_iter().collect();
@@ -237,8 +231,9 @@ impl Plan {
 }
 
 impl Participant {
-    fn share(&self, transaction: &Transaction, waits: bool) -> Share {
-        match self {
+    fn request(&self, transaction: &Transaction, waits: bool) -> PrepareRequest {
+        let mut offset_groups = Vec::new();
+        let share = match self {
             Participant::Partition(part) => Share::Part(PreparePart {
                 producer_id: transaction.session.producer.0,
                 producer_epoch: transaction.session.epoch.0.into(),
@@ -252,9 +247,11 @@ impl Participant {
                     commit: positions.commit.clone(),
                     classic: None,
                 };
+                offset_groups.extend(positions.groups.iter().map(|group| group.0));
                 Share::Offsets(GroupCommand::Stage(stage).encode())
             }
-        }
+        };
+        PrepareRequest { share: Some(share), offset_groups, ..PrepareRequest::default() }
     }
 }
 

@@ -14,27 +14,23 @@ use tokio::time::Instant;
 use super::{Scope, check_level};
 use crate::append::{Append, AppendRequest, Appended};
 use crate::error::{ApiError, Detail};
+use crate::groups::Positions;
 use crate::groups::coordinator::{group_error, of_outcome};
-use crate::{ApiResult, KeyVersion, names};
+use crate::{ApiResult, KeyVersion, names, route};
 use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 /// Prepares a share on its participant's leader, on this node or another.
 pub(super) async fn prepare(
     node: &Arc<ClusterNode>,
-    participant: GroupId,
-    share: Share,
+    request: PrepareRequest,
 ) -> ApiResult<PrepareResponse> {
     let no_leader = || ApiError::not_leader("a partition or group of the append", None);
-    let (leader, _) = node.live_leader_of(participant).ok_or_else(no_leader)?;
+    let (leader, _) = node.live_leader_of(GroupId(request.group)).ok_or_else(no_leader)?;
     if leader.node == node.me() {
-        return prepare_here(node, participant, share).await;
+        return prepare_here(node, request).await;
     }
-    let request = PrepareRequest {
-        cluster_id: node.cluster_id().into(),
-        group: participant.0,
-        share: Some(share),
-    };
+    let request = PrepareRequest { cluster_id: node.cluster_id().into(), ..request };
     let link = node.peer(leader.node).ok_or_else(no_leader)?;
     let response =
         link.prepare(request).await.map_err(|_| ApiError::outcome_unknown("the append", true))?;
@@ -47,22 +43,29 @@ pub(super) async fn prepare(
 /// Checks no permission.
 pub fn prepare_here(
     node: &Arc<ClusterNode>,
-    participant: GroupId,
-    share: Share,
+    request: PrepareRequest,
 ) -> BoxFuture<'_, ApiResult<PrepareResponse>> {
     Box::pin(async move {
         check_level(node).await?;
-        let command = match share {
-            Share::Part(part) => return prepare_part(node, participant, part).await,
+        let command = match request.share.ok_or_else(malformed)? {
+            Share::Part(part) => return prepare_part(node, GroupId(request.group), part).await,
             Share::Offsets(command) => GroupCommand::decode(command),
         };
         let Ok(GroupCommand::Stage(stage)) = command else { return Err(malformed()) };
-        let group = stage.commit.group.clone();
-        let deadline = Instant::now() + limits::TRANSACTION_CALL_WITHIN;
-        match node.stage_offsets(stage, deadline).await {
-            Ok(GroupOutcome::Committed) => Ok(PrepareResponse::default()),
-            Ok(refused) => Err(of_outcome(&group, &refused)),
-            Err(failure) => Err(group_error(node, &group, failure, deadline)),
+        let groups = request.offset_groups.into_iter().map(GroupId).collect();
+        let positions = Positions { commit: stage.commit.clone(), groups };
+        let (group, deadline) =
+            (&positions.commit.group, Instant::now() + limits::TRANSACTION_CALL_WITHIN);
+        let outcome = node.stage_offsets(stage, deadline).await;
+        let outcome = outcome.map_err(|failure| group_error(node, group, failure, deadline))?;
+        // AFTER staging: if this leader sees a deletion only later, it discards the offsets then.
+        if positions.check_topics(&node.metadata()).is_err() {
+            let fresh = route::fresh_metadata(node, deadline).await;
+            positions.check_topics(&*fresh.map_err(|_| ApiError::too_late("the append"))?)?;
+        }
+        match outcome {
+            GroupOutcome::Committed => Ok(PrepareResponse::default()),
+            refused => Err(of_outcome(group, &refused)),
         }
     })
 }

@@ -1,6 +1,12 @@
 //! Deleting and recreating topics, also while nodes are down.
 
+use node_core::groups::{CommitOffsets, GroupCommand, OffsetCommit, StageOffsets};
 use node_core::ids::{GroupId, NodeUuid};
+use node_core::time::EntryTime;
+use node_core::transactions::{Session, Transaction};
+use node_service::transactions::prepare_here;
+use quipu_proto::peer::v1::PrepareRequest;
+use quipu_proto::peer::v1::prepare_request::Share;
 use quipu_proto::v1::admin_client::AdminClient;
 use quipu_proto::v1::{ErrorCode, Outcome};
 
@@ -67,6 +73,37 @@ async fn a_recreated_topic_does_not_inherit_committed_offsets() {
         })
         .await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_coordinator_refuses_the_offsets_of_a_node_that_has_missed_a_recreation() {
+    let root = tempfile::tempdir().expect("a directory");
+    let nodes = three_nodes(root.path()).await;
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    let (topic, kafka, time) = (topic("t"), Default::default(), EntryTime::from_ms(1));
+    let partition = nodes[0].cluster_node().metadata().partition_group(&topic, 0).expect("it is");
+    let offsets = vec![OffsetCommit { topic, partition: 0, offset: 5, metadata: None, kafka }];
+    let group = "billing".parse().expect("a name");
+    let commit = CommitOffsets { group, offsets, committer: None, reset: false, time };
+    let session = Session::new(1, 0).expect("it is in range");
+    let transaction = Transaction { id: None, session, number: 0 };
+    let stage = GroupCommand::Stage(StageOffsets { transaction, commit, classic: None });
+    let (share, offset_groups) = (Some(Share::Offsets(stage.encode())), vec![partition.0]);
+    let request = PrepareRequest { share, offset_groups, ..PrepareRequest::default() };
+    let votes = async || {
+        let mut votes = Vec::new();
+        for node in &nodes {
+            let vote = prepare_here(&node.cluster_node(), request.clone()).await;
+            votes.push(vote.err().map(|error| error.code));
+        }
+        votes
+    };
+    until("the leader's consent", async || votes().await.contains(&None).then_some(())).await;
+
+    delete_topic(&nodes[0], "t").await.expect("it is deleted");
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+    let refusal = Some(ErrorCode::UnknownTopic);
+    until("the leader's refusal", async || votes().await.contains(&refusal).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
