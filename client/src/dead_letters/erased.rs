@@ -8,12 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use quipu_proto::v1::ErasedKey;
+use quipu_proto::v1::{ErasedKey, ListErasedKeysResponse};
 use ring::digest::{SHA256, digest};
+use tokio::time::timeout;
 
-use super::index::{Sequence, read_at};
+use super::index::{CHECK_WITHIN, Sequence, read_at};
 use super::{DeadLetter, DeadLetterError, DeadLetters, format};
-use crate::{AppendRecord, ConsumedRecord, ReadError, TopicPartition};
+use crate::{
+    AdminError, AppendRecord, CallError, ConsumedRecord, ErrorCode, ReadError, TopicPartition,
+};
 
 /// Limits the erasures after one write. Further letters are left to their tombstones.
 const ERASURES_MAX: usize = 16;
@@ -50,31 +53,42 @@ impl DeadLetters {
         let all = Vec::from_iter(present.iter().flat_map(|letter| records(letter)));
         // A write that has failed may have been stored too.
         let written = self.write(all).await;
-        let keys = self.erased_copies(topics, after_id).await?;
-        present.retain(|letter| is_erased(&letter.record, &keys));
-        // The other events have followed the erasure of their key.
-        let (_, gone) = self.split_by_source(present).await?;
+        let listed = self.erased_keys(&[&self.topic], after_id).await?;
+        let is_hidden = listed.keys.is_empty() || self.wait_until_hidden(&topics, after_id).await;
+        if is_hidden {
+            self.hidden.ids().extend(topics.into_iter().map(|topic| (topic, listed.id_last)));
+        }
+        present.retain(|letter| is_erased(&letter.record, &listed.keys));
+        let (kept, gone) = self.split_by_source(present).await?;
         self.erase_again(&gone).await?;
+        // Only then have the kept events followed the erasure of their key.
+        if !is_hidden && !kept.is_empty() {
+            let message = "the erasure of a letter's key waits for a partition".to_owned();
+            let error = CallError::rejected_locally(ErrorCode::LeaderUnknown, message);
+            return Err(ReadError::from(CallError { retriable: true, ..error }).into());
+        }
         written.map(|()| count - gone.len())
     }
 
-    /// The erased keys of the letters' topic after an id, once the topics of the sources hide them.
-    async fn erased_copies(
+    /// Fails only if a repeat may succeed, since a refusal must not stop a handler.
+    async fn erased_keys(
         &self,
-        topics: BTreeSet<String>,
+        topics: &[&str],
         after_id: u64,
-    ) -> Result<Vec<ErasedKey>, DeadLetterError> {
-        let all = Vec::from_iter(topics.iter().chain([&self.topic]).map(String::as_str));
-        let listed = match Box::pin(self.client.admin().erased_keys(&all, after_id)).await {
-            Ok(listed) => listed.unwrap_or_default(),
-            Err(error) if error.retriable() => return Err(error.into()),
-            Err(error) => {
-                tracing::warn!(topic = self.topic, %error, "a letter may have outlived its erasure");
-                return Ok(Vec::new());
+    ) -> Result<ListErasedKeysResponse, AdminError> {
+        match Box::pin(self.client.admin().erased_keys(topics, after_id)).await {
+            Err(error) if !error.retriable() => {
+                tracing::warn!(topic = self.topic, %error, "a letter may outlive its erasure");
+                Ok(ListErasedKeysResponse::default())
             }
-        };
-        self.hidden.ids().extend(topics.into_iter().map(|topic| (topic, listed.id_last)));
-        Ok(listed.keys.into_iter().filter(|key| key.topic == self.topic).collect())
+            listed => listed.map(Option::unwrap_or_default),
+        }
+    }
+
+    /// Whether all partitions of these topics hide the keys that were erased after an id.
+    async fn wait_until_hidden(&self, topics: &BTreeSet<String>, after_id: u64) -> bool {
+        let topics = Vec::from_iter(topics.iter().map(String::as_str));
+        matches!(timeout(CHECK_WITHIN, self.erased_keys(&topics, after_id)).await, Ok(Ok(_)))
     }
 
     async fn erase_again(&self, letters: &[&DeadLetter]) -> Result<(), DeadLetterError> {

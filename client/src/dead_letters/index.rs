@@ -24,7 +24,7 @@ pub use super::known::{Backlog, Next, Sequence};
 /// A member goes on without a mark that takes longer, so that a full disk stops no handler.
 const MARK_WITHIN: Duration = Duration::from_secs(2);
 /// The same limit for the calls that are repeated later, or are only a precaution.
-const CHECK_WITHIN: Duration = Duration::from_secs(2);
+pub(super) const CHECK_WITHIN: Duration = Duration::from_secs(2);
 /// An erasure leaves no tombstones, so an index with letters asks for erasures this often.
 const ERASURES_EVERY: Duration = Duration::from_secs(1);
 /// An index that has read nothing for so long reads the topic anew, because compaction may have

@@ -95,6 +95,11 @@ impl Commits {
         self.progress().marks.get(topic_partition)?.committed
     }
 
+    /// The offset that may be committed, or was.
+    pub(super) fn processed(&self, topic_partition: &TopicPartition) -> Option<u64> {
+        self.progress().marks.get(topic_partition)?.done
+    }
+
     pub(super) fn set_handled(&self, topic_partition: &TopicPartition, handled: Handled) {
         if let Some(mark) = self.progress().marks.get_mut(topic_partition) {
             mark.handled = Some(handled);

@@ -170,7 +170,7 @@ impl GroupConsumer {
     /// A prefetch moves the consumer's position past compacted records, whose letters are due.
     fn start_of(&self, owned: &TopicPartition) -> (u64, Option<Handled>) {
         let position = self.consumer.position(&owned.topic, owned.partition);
-        let start = position.into_iter().chain(self.commits.committed(owned)).min();
+        let start = position.into_iter().chain(self.commits.processed(owned)).min();
         (start.unwrap_or(0), self.commits.handled(owned))
     }
 
