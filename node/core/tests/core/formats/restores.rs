@@ -6,7 +6,7 @@ use node_core::metadata::{
     Restore, RestoreCommand, Source, salt_of_name,
 };
 use node_core::partition::{Clean, CleanStep, KeyDigest};
-use node_core::settings::Scope;
+use node_core::settings::{Edit, Scope};
 use node_core::stamp;
 use node_core::topic_config::COPIES_OF;
 
@@ -159,7 +159,8 @@ fn an_erasure_begins_in_one_step_with_that_of_copies_whose_restore_has_overtaken
         panic!("it begins a restore");
     };
     let RestoreCommand::Begin { topics, .. } = &mut *begin else { panic!("it begins a restore") };
-    let config = TopicConfig::from_pairs([(COPIES_OF, topic().as_str())]).unwrap();
+    let edits = [Edit::parse(COPIES_OF, topic().as_str())];
+    let config = TopicConfig::default().edited(&edits, state.settings()).unwrap();
     *topics = vec![(CreateTopic { config, ..create_copy() }, Lineage::default())];
     apply(&mut state, &MetadataCommand::Restore(begin));
     assert_eq!(apply(&mut state, &stale), MetadataOutcome::SettingsStale);
