@@ -93,6 +93,7 @@ mod compression;
 mod config;
 mod connections;
 mod consumer;
+mod copies;
 mod dead_letters;
 mod discovery;
 mod error;
@@ -129,6 +130,8 @@ pub use compression::Compression;
 pub use config::{Backoff, ClientConfig, Clock, Connector, Socket};
 pub use consumer::{Consumer, ConsumerConfig, Missed, OutOfRange, StartAt};
 /// For the nodes, which keep an index for the members that call their HTTP API. No stable API.
+#[doc(hidden)]
+pub use copies::Original;
 #[doc(hidden)]
 pub use dead_letters::index as letter_index;
 pub use dead_letters::{

@@ -211,7 +211,11 @@ impl<A: Aggregate> Repository<A> {
         let stores = loaded.position_last.is_some()
             && loaded.version.saturating_sub(newest_version) >= snapshots.every.max(1);
         // A snapshot may have been stored while its events were erased.
-        if (stores || loaded.snapshot_version > 0) && self.skip_erased(&mut loaded, at).await? {
+        let has_snapshot = loaded.snapshot_version > 0;
+        if (stores || has_snapshot) && self.skip_erased(&mut loaded, at).await? {
+            if has_snapshot {
+                Box::pin(snapshot_store.remove()).await;
+            }
             self.advance(&mut loaded, at, |_, _| {}).await?;
         } else if stores {
             snapshot_store.store(&mut loaded).await;

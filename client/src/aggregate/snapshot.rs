@@ -4,15 +4,19 @@
 //! if the topic maps its events as it did then, and if the key has reached its version.
 
 use std::str::FromStr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_batch::Header;
 use quipu_event::Mapping;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
 
 use super::{Aggregate, Done, Loaded, Repository, Snapshots};
 use crate::admin::Topic;
 use crate::append::AppendOptions;
 use crate::client::Client;
+use crate::copies::{CopyWrite, HIDDEN_WITHIN};
 use crate::error::{AppendError, Code, ErrorCode, ReadError};
 use crate::key::ReadKeyOptions;
 use crate::lineage::Lineage;
@@ -25,13 +29,13 @@ const VERSION: &str = "snapshot-version";
 const MAPPING: &str = "snapshot-mapping";
 const TIME: &str = "snapshot-time-ms";
 
+/// How often a writer tries to learn whether an erasure has met its snapshot, and its pause.
+const CHECKS_MAX: usize = 30;
+const CHECK_PAUSE: Duration = Duration::from_secs(1);
+
 /// Reads and writes the snapshots of one aggregate.
-pub(super) struct SnapshotStore<'a> {
-    client: &'a Client,
-    topic: &'a str,
-    /// The aggregate's event topic.
-    origin: &'a str,
-    key: Bytes,
+pub(super) struct SnapshotStore {
+    place: Place,
     last: Option<ConsumedRecord>,
     /// Of that topic. `version` is the current version of its key there.
     lineage: Lineage,
@@ -40,12 +44,22 @@ pub(super) struct SnapshotStore<'a> {
     mapping: String,
 }
 
+/// Where the snapshots of one aggregate are, and its events.
+#[derive(Clone)]
+struct Place {
+    client: Client,
+    topic: String,
+    key: Bytes,
+    origin: String,
+    origin_key: Bytes,
+}
+
 impl<A: Aggregate> Repository<A> {
-    pub(super) async fn snapshot_store<'a>(
-        &'a self,
-        snapshots: &'a Snapshots,
+    pub(super) async fn snapshot_store(
+        &self,
+        snapshots: &Snapshots,
         of: &Bytes,
-    ) -> Done<SnapshotStore<'a>, A> {
+    ) -> Done<SnapshotStore, A> {
         let client = &self.client;
         let Snapshots { topic, name, .. } = snapshots;
         let key = Bytes::from([self.topic.as_bytes(), name.as_bytes(), of].join(&0));
@@ -58,20 +72,13 @@ impl<A: Aggregate> Repository<A> {
         let last = last?;
         // Read the version AFTER the snapshot, which may have been stored a moment ago.
         let version = version_of(client, &self.topic, of).await?;
-        Ok(SnapshotStore {
-            client,
-            topic,
-            origin: &self.topic,
-            key,
-            last,
-            lineage,
-            version,
-            mapping,
-        })
+        let (client, topic, origin) = (client.clone(), topic.clone(), self.topic.clone());
+        let place = Place { client, topic, key, origin, origin_key: of.clone() };
+        Ok(SnapshotStore { place, last, lineage, version, mapping })
     }
 }
 
-impl SnapshotStore<'_> {
+impl SnapshotStore {
     /// Returns the newest snapshot, or `None` if there is no valid one.
     pub(super) fn newest<A: Aggregate>(&self, empty: &Loaded<A>) -> Option<Loaded<A>> {
         let last = self.last.as_ref()?;
@@ -99,9 +106,9 @@ impl SnapshotStore<'_> {
     /// Stores a snapshot. A failure is only logged, because it merely slows the next load.
     pub(super) async fn store<A: Aggregate>(&self, loaded: &mut Loaded<A>) {
         let Some(value) = loaded.state.snapshot() else { return };
-        let admin = self.client.admin();
-        if let Err(error) = Box::pin(admin.declare_copies(self.topic, &[self.origin])).await {
-            tracing::warn!(topic = self.topic, %error, "erasures don't reach these snapshots");
+        let Place { client, topic, origin, .. } = &self.place;
+        if let Err(error) = Box::pin(client.admin().declare_copies(topic, &[origin])).await {
+            tracing::warn!(topic, %error, "erasures don't reach these snapshots");
             // A program that may not declare them still needs its snapshots.
             if error.code() != Code::Server(ErrorCode::PermissionDenied) {
                 return;
@@ -119,18 +126,63 @@ impl SnapshotStore<'_> {
         if !self.mapping.is_empty() {
             headers.push(Header::new(MAPPING, self.mapping.clone()));
         }
-        let record =
-            AppendRecord { key: Some(self.key.clone()), headers, ..AppendRecord::new(value) };
-        match Box::pin(self.append(record)).await {
-            Ok(()) => loaded.snapshot_version = loaded.version,
-            Err(error) => tracing::warn!(topic = self.topic, %error, "a snapshot was not stored"),
+        let record = AppendRecord { headers, ..AppendRecord::new(value) };
+        let (place, base_version) = (self.place.clone(), loaded.base_version);
+        let (sender, appended) = oneshot::channel();
+        // A task of its own, so that a cancelled load leaves no snapshot unchecked.
+        let checked = tokio::spawn(Box::pin(async move {
+            drop(sender.send(place.append(record).await));
+            place.remove_if_erased(base_version).await;
+        }));
+        match appended.await {
+            Ok(Ok(())) => loaded.snapshot_version = loaded.version,
+            Ok(Err(error)) => tracing::warn!(topic, %error, "a snapshot was not stored"),
+            Err(_) => {}
         }
+        drop(timeout(HIDDEN_WITHIN, checked).await);
     }
 
+    /// Removes a snapshot whose writer has failed before it saw the erasure of its events.
+    pub(super) async fn remove(&self) {
+        self.place.remove().await;
+    }
+}
+
+impl Place {
     async fn append(&self, record: AppendRecord) -> Result<(), AppendError> {
-        let partition = self.client.partition_of_key(self.topic, &self.key).await?;
-        self.client.append(self.topic, partition, vec![record], AppendOptions::default()).await?;
+        let Place { client, topic, key, .. } = self;
+        let records = vec![AppendRecord { key: Some(key.clone()), ..record }];
+        let partition = client.partition_of_key(topic, key).await?;
+        Box::pin(client.append(topic, partition, records, AppendOptions::default())).await?;
         Ok(())
+    }
+
+    fn write(&self) -> CopyWrite {
+        CopyWrite::begin(&self.client, &self.topic, [self.origin.clone()].into())
+    }
+
+    /// `after_version` is the [`Loaded::base_version`] of the snapshot that was just stored.
+    async fn remove_if_erased(&self, after_version: u64) {
+        let Place { client, topic, origin, origin_key, .. } = self;
+        for _ in 0..CHECKS_MAX {
+            let is_hidden = self.write().overtaken().await.is_ok_and(|it| it.is_hidden);
+            let options = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
+            match Box::pin(client.erased_version(origin, origin_key.clone(), options)).await {
+                Ok(1..) => return self.remove().await,
+                Ok(0) if is_hidden => return,
+                Err(error) if !error.retriable() => break,
+                _ => sleep(CHECK_PAUSE).await,
+            }
+        }
+        tracing::warn!(topic, "a snapshot may outlive its erasure");
+    }
+
+    /// The tombstone needs no permission to delete.
+    async fn remove(&self) {
+        if let Err(error) = self.append(AppendRecord::default()).await {
+            tracing::warn!(topic = self.topic, %error, "an erased snapshot has no tombstone");
+        }
+        self.write().erase(self.key.clone()).await;
     }
 }
 

@@ -24,7 +24,7 @@ pub use super::known::{Backlog, Next, Sequence};
 /// A member goes on without a mark that takes longer, so that a full disk stops no handler.
 const MARK_WITHIN: Duration = Duration::from_secs(2);
 /// The same limit for the calls that are repeated later, or are only a precaution.
-pub(super) const CHECK_WITHIN: Duration = Duration::from_secs(2);
+const CHECK_WITHIN: Duration = Duration::from_secs(2);
 /// An erasure leaves no tombstones, so an index with letters asks for erasures this often.
 const ERASURES_EVERY: Duration = Duration::from_secs(1);
 /// An index that has read nothing for so long reads the topic anew, because compaction may have
@@ -82,7 +82,7 @@ impl Index {
     /// The same index, which makes its calls with another login.
     #[must_use]
     pub fn with_client(&self, client: &Client) -> Index {
-        let topic = DeadLetters { client: client.clone(), ..self.topic.clone() };
+        let topic = DeadLetters { client: client.clone(), topic: self.topic.topic.clone() };
         Index { topic, state: self.state.clone() }
     }
 
@@ -392,7 +392,7 @@ impl Index {
 }
 
 /// As [`Index::records`].
-pub(super) async fn read_at(
+pub(crate) async fn read_at(
     client: &Client,
     TopicPartition { topic, partition }: &TopicPartition,
     offsets: &[u64],

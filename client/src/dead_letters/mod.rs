@@ -14,7 +14,6 @@ mod known;
 mod marks;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use crate::{
@@ -32,7 +31,6 @@ const APPEND_BYTES: usize = 1 << 20;
 pub struct DeadLetters {
     client: Client,
     topic: String,
-    hidden: Arc<erased::Hidden>,
 }
 
 /// A record that [`GroupConsumer::process_by_key`](crate::GroupConsumer::process_by_key) has set
@@ -107,8 +105,7 @@ impl Client {
     /// Returns the API for a group's dead letters.
     #[must_use]
     pub fn dead_letters(&self, group: &str) -> DeadLetters {
-        let topic = format!("{group}{}", DeadLetters::TOPIC_SUFFIX);
-        DeadLetters { client: self.clone(), topic, hidden: Arc::default() }
+        DeadLetters { client: self.clone(), topic: format!("{group}{}", DeadLetters::TOPIC_SUFFIX) }
     }
 }
 

@@ -6,7 +6,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::local::LocalCluster;
+use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::FusedFuture as _;
+use quipu_client::{
+    Aggregate, Client, ClientConfig, ConsumedRecord, Moment, Original, Repository, Snapshots,
+    TopicPartition,
+};
+
+use crate::local::{LocalCluster, words};
 
 /// The files below `folder` that have `text`.
 pub(crate) fn search(folder: &Path, text: &str) -> Vec<PathBuf> {
@@ -125,4 +133,74 @@ fn proofs_say_what_they_do_not_cover() {
     });
     let error = local.fail(&["proof", "check", &second, "--since", &first], "");
     assert!(error.contains("can't be compared"), "{error}");
+}
+
+#[derive(Clone)]
+struct LastValue(Option<Bytes>);
+
+impl Aggregate for LastValue {
+    type Error = String;
+
+    fn apply(&mut self, event: &ConsumedRecord) -> Result<(), String> {
+        self.0.clone_from(&event.value);
+        Ok(())
+    }
+
+    fn snapshot(&self) -> Option<Bytes> {
+        self.0.clone()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_load_leaves_no_snapshot_at_whichever_step_an_erasure_meets_it() {
+    const KEYS: usize = 10;
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    for topic in ["people", "snapshots"] {
+        local.succeed(&["topic", "create", topic, "--set", "keys=indexed"], "");
+    }
+    let people = String::from_iter((0..KEYS).map(|key| format!("{key}:street-{key}\n")));
+    local.succeed(&words("append people -K :"), people);
+    let client = Client::connect(ClientConfig::new([local.address()])).await.unwrap();
+    let snapshots = Snapshots { topic: "snapshots".into(), name: "last".into(), every: 1 };
+    let people = Repository::new(&client, "people", LastValue(None)).with_snapshots(snapshots);
+    people.load("0", Moment::Now).await.unwrap();
+    for steps in 1..KEYS {
+        let mut load = people.load(steps.to_string(), Moment::Now).boxed().fuse();
+        for _ in 0..steps {
+            (&mut load).now_or_never().transpose().unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        local.succeed(&["erase", "people", "--key", &steps.to_string(), "--yes"], "");
+        if !load.is_terminated() {
+            load.await.unwrap();
+        }
+    }
+    until(|| {
+        let stored = local.succeed(&words("read snapshots"), "");
+        (0..KEYS).filter(|key| stored.contains(&format!("street-{key}"))).eq([0])
+    });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_late_copy_is_erased_unless_its_event_has_followed_the_erasure() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&words("topic create people"), "");
+    local.succeed(&words("topic create copies --set copies.of=people"), "");
+    local.succeed(&words("append people -K :"), "ada:old\nbob:old\n");
+    for key in ["ada", "bob"] {
+        local.succeed(&["erase", "people", "--key", key, "--yes"], "");
+        let header = format!("quipu-copy-of=people/{key}");
+        local.succeed(&["append", "copies", "-H", &header], key);
+    }
+    local.succeed(&words("append people -K :"), "bob:new\n");
+    let client = Client::connect(ClientConfig::new([local.address()])).await.unwrap();
+    let events = [("ada", 0), ("bob", 2)].map(|(key, offset)| Original {
+        partition: TopicPartition::new("people", 0),
+        offset,
+        key: key.into(),
+    });
+    client.erase_late_copies("copies", events.into()).await.unwrap();
+    assert_eq!(local.succeed(&words("read copies -f %s"), "").trim(), "bob");
 }

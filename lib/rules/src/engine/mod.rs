@@ -27,6 +27,7 @@ use serde_json::Value as Json;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use self::output::{Cause, Draft, Input, size_bytes, text_of};
+pub(crate) use self::refused::is_rejection;
 use self::store::Store;
 use crate::rule::{By, Rule};
 

@@ -23,13 +23,18 @@ const ESSENTIAL: [&str; 7] = [
 const REASON_BYTES_MAX: usize = 500;
 const HEADER_BYTES_MAX: usize = 600;
 
+/// Whether an output is a rejected event, or is made of one.
+pub(crate) fn is_rejection(output: &ProduceRecord) -> bool {
+    output.headers.iter().any(|header| header.name == REJECTED)
+}
+
 impl Engine {
     /// Makes an output a rejected event. That, or a record that is one already, gets the timestamp
     /// of its append, and keeps its time in the attribute.
     pub(crate) fn divert(&mut self, record: &mut ProduceRecord, refusal: &str) {
         let rule = &self.rule;
-        let is_rejected = [&rule.late_topic, &rule.error_topic].contains(&&record.topic)
-            && header(record, REJECTED).is_some();
+        let is_rejected =
+            [&rule.late_topic, &rule.error_topic].contains(&&record.topic) && is_rejection(record);
         if !is_rejected {
             let mut reason = format!("topic {} refuses its output: {refusal}", record.topic);
             reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));

@@ -2,22 +2,31 @@
 //!
 //! Invariant: a task asks for erasures AFTER it has fetched events and BEFORE it applies them. So
 //! an event that follows an erasure never meets the erased state, and its own state stays.
+//!
+//! A commit may overtake an erasure. The task then erases its copies once more.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_client::{Original, TopicPartition};
+use quipu_event::Event;
 use ring::digest::{Context, SHA256};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Task;
+use super::{Task, state_key};
+use crate::engine::is_rejection;
 use crate::error::RunError;
 use crate::inputs::Inputs;
 use crate::rule::By;
 
 /// How often a task with a state asks while nothing happens.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
+/// Limits the states that a task erases after one answer. Further ones get tombstones.
+const ERASURES_MAX: usize = 16;
+/// A task goes on after so long without knowing whether its rejections have overtaken an erasure.
+const CHECK_WITHIN: Duration = Duration::from_secs(10);
 
 /// The erasures since a task has last asked.
 pub(super) struct Erased {
@@ -113,8 +122,14 @@ impl Task<'_> {
                 self.collect(inputs).await?;
             }
         } else if self.erasure_id.is_some() && !erased.digests.is_empty() {
+            let mut erasures_left = ERASURES_MAX;
             for key in self.engine.erased_states(|original| erased.has_original(original)) {
-                let is_stored = overtaking.as_ref().is_none_or(|it| it.contains(&xxh3_64(&key)));
+                let mut is_stored =
+                    overtaking.as_ref().is_none_or(|it| it.contains(&xxh3_64(&key)));
+                if is_stored && erasures_left > 0 {
+                    is_stored = !self.erase_state(&key).await?;
+                    erasures_left = if is_stored { 0 } else { erasures_left - 1 };
+                }
                 if is_stored || !self.engine.store.forget(&key) {
                     self.engine.store.set(&key, None);
                     self.collect(inputs).await?;
@@ -123,5 +138,43 @@ impl Task<'_> {
         }
         self.erasure_id = Some(erased.id_last);
         Ok(())
+    }
+
+    /// Returns `false` if the cluster refuses. An erasure that may yet begin restarts the task,
+    /// since it would reach the key's next state.
+    async fn erase_state(&self, key: &[u8]) -> Result<bool, RunError> {
+        let (admin, topic) = (self.context.client.admin(), self.context.rules.state_topic());
+        let erased = Box::pin(admin.erase(&topic, state_key(&self.key, key), false)).await;
+        match erased.map_err(RunError::from) {
+            Err(error) if !error.may_pass() => {
+                let text = format!("an erased state stays until compaction: {error}");
+                self.context.warn(&self.engine.rule, &text);
+                Ok(false)
+            }
+            erased => erased.map(|_| true),
+        }
+    }
+
+    /// Call it when the engine has applied this event, and still has its outputs.
+    pub(super) fn note_rejection(&mut self, topic: &str, event: &Event<'_>) {
+        let Some(key) = event.record.key else { return };
+        for copy in self.engine.outputs.iter().filter(|it| is_rejection(it)) {
+            self.rejected.entry(copy.topic.clone()).or_default().push(Original {
+                partition: TopicPartition::new(topic, event.partition),
+                offset: event.record.offset,
+                key: Bytes::copy_from_slice(key),
+            });
+        }
+    }
+
+    /// Call it AFTER a commit.
+    pub(super) async fn erase_late_rejections(&mut self) {
+        for (topic, events) in std::mem::take(&mut self.rejected) {
+            let erased = self.context.client.erase_late_copies(&topic, events);
+            if !matches!(timeout(CHECK_WITHIN, erased).await, Ok(Ok(()))) {
+                let text = format!("{topic} may keep events that were erased just now");
+                self.context.warn(&self.engine.rule, &text);
+            }
+        }
     }
 }

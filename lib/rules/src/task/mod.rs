@@ -6,14 +6,15 @@
 
 mod erasures;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quipu_batch::{Header, names};
 use quipu_client::{
-    AppendError, AtomicAppend, FetchOptions, GroupOffset, Position, ProduceRecord, TopicPartition,
+    AppendError, AtomicAppend, FetchOptions, GroupOffset, Original, Position, ProduceRecord,
+    TopicPartition,
 };
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -60,6 +61,8 @@ pub(crate) struct Task<'a> {
     erasures_at: Instant,
     /// The hashes of the keys whose states it has committed since it has last asked for erasures.
     recently_committed: Vec<u64>,
+    /// The events that the next commit rejects, by the topic of their copies.
+    rejected: BTreeMap<String, Vec<Original>>,
     outputs: Outputs,
     /// Its outputs can go to more partitions than a transaction may have.
     is_wide: bool,
@@ -209,6 +212,7 @@ impl Task<'_> {
             erasure_id: checkpoint.erasure_id,
             erasures_at: Instant::now(),
             recently_committed: Vec::new(),
+            rejected: BTreeMap::new(),
             outputs: Outputs::default(),
             is_wide: counts.sum::<usize>() > PARTITIONS_FULL,
             suspect_count,
@@ -267,6 +271,7 @@ impl Task<'_> {
                 let (event, lineage) = (&next.event(), &self.context.topics.get(topic).lineage);
                 let topic_id = lineage.first_topic_id(event.partition, event.record.offset);
                 self.engine.apply(Input { topic, topic_id, event }, next.times().own_ms);
+                self.note_rejection(topic, event);
                 inputs.pop(at);
             }
             self.collect(inputs).await?;
@@ -344,7 +349,7 @@ impl Task<'_> {
             let tombstone = ProduceRecord {
                 topic: topic.clone(),
                 partition: Some(self.slot),
-                key: Some([self.key.as_bytes(), b"/", key].concat().into()),
+                key: Some(state_key(&self.key, key).into()),
                 value: None,
                 headers: Vec::new(),
                 timestamp_ms: None,
@@ -368,6 +373,7 @@ impl Task<'_> {
         if let Some(error) = self.engine.last_error.take() {
             self.context.warn(&rule, &format!("an event went to {}: {error}", rule.error_topic));
         }
+        Box::pin(self.erase_late_rejections()).await;
         Ok(())
     }
 
@@ -422,6 +428,11 @@ impl Task<'_> {
         }
         self.fence.write(client, &checkpoint, rest).await
     }
+}
+
+/// The key of a state's record.
+fn state_key(task_key: &str, key: &[u8]) -> Vec<u8> {
+    [task_key.as_bytes(), b"/", key].concat()
 }
 
 fn with(records: Vec<ProduceRecord>, append: AtomicAppend) -> AtomicAppend {

@@ -1,0 +1,173 @@
+//! Finds the erasures that a write of copies may have overtaken (docs/adr/0024-copies.md).
+//!
+//! An erasure hides only the copies that a topic has by then, and no condition can fence an append
+//! against it. So a writer asks for erasures AFTER its write. A later erasure reaches the copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quipu_proto::v1::{ErasedKey, ListErasedKeysResponse};
+use ring::digest::{SHA256, digest};
+use tokio::time::timeout;
+
+use crate::dead_letters::index::read_at;
+use crate::{AdminError, Client, DeadLetterError, ReadError, TopicPartition};
+
+/// A writer waits no longer for a partition of the originals.
+pub(crate) const HIDDEN_WITHIN: Duration = Duration::from_secs(2);
+
+/// For a topic with copies and one with originals, the id through which both hide the erased keys.
+#[derive(Debug, Default)]
+pub(crate) struct HiddenIds(Mutex<BTreeMap<(String, String), u64>>);
+
+/// One write of copies.
+pub(crate) struct CopyWrite {
+    client: Client,
+    topic: String,
+    origins: BTreeSet<String>,
+    after_id: u64,
+}
+
+/// The open erasures that the reads before a write may have missed.
+pub(crate) struct Overtaken {
+    keys: Vec<ErasedKey>,
+    /// No read returns their originals any more.
+    pub(crate) is_hidden: bool,
+}
+
+/// An event of which a topic has got a copy.
+#[derive(Debug, Clone)]
+pub struct Original {
+    /// Where it is.
+    pub partition: TopicPartition,
+    /// Its offset there.
+    pub offset: u64,
+    /// Its key.
+    pub key: Bytes,
+}
+
+impl Client {
+    /// Erases the copies in `topic` once more for each of these events that an open erasure has
+    /// removed. Call it AFTER they were written, however long ago the events were read.
+    #[doc(hidden)]
+    pub async fn erase_late_copies(
+        &self,
+        topic: &str,
+        mut events: Vec<Original>,
+    ) -> Result<(), DeadLetterError> {
+        let origins = events.iter().map(|it| it.partition.topic.clone()).collect();
+        let write = CopyWrite { after_id: 0, ..CopyWrite::begin(self, topic, origins) };
+        let overtaken = write.overtaken().await?;
+        events.retain(|it| overtaken.has(&it.partition.topic, &it.key));
+        let place = |it: &Original| (it.partition.clone(), it.offset);
+        let missing = missing(self, Vec::from_iter(events.iter().map(place))).await?;
+        events.retain(|it| missing.contains(&place(it)));
+        let keys = events.iter().map(|it| key_of_copies(&it.partition.topic, &it.key));
+        for key in BTreeSet::from_iter(keys) {
+            if !write.erase(key).await {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl HiddenIds {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, String), u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl CopyWrite {
+    /// Call it BEFORE the last read of the originals.
+    pub(crate) fn begin(client: &Client, topic: &str, origins: BTreeSet<String>) -> CopyWrite {
+        let ids = client.shared.hidden_ids.lock();
+        let id = |origin: &String| ids.get(&(topic.to_owned(), origin.clone())).copied();
+        let after_id = origins.iter().map(id).min().flatten().unwrap_or(0);
+        CopyWrite { client: client.clone(), topic: topic.to_owned(), origins, after_id }
+    }
+
+    /// Call it AFTER the write, also if that has failed. Fails only if a repeat may succeed.
+    pub(crate) async fn overtaken(&self) -> Result<Overtaken, AdminError> {
+        let ListErasedKeysResponse { keys, id_last, .. } = self.list(&[&self.topic]).await?;
+        let origins = Vec::from_iter(self.origins.iter().map(String::as_str));
+        let is_hidden = keys.is_empty()
+            || matches!(timeout(HIDDEN_WITHIN, self.list(&origins)).await, Ok(Ok(_)));
+        if is_hidden {
+            let ids = self.origins.iter().map(|it| ((self.topic.clone(), it.clone()), id_last));
+            self.client.shared.hidden_ids.lock().extend(ids);
+        }
+        Ok(Overtaken { keys, is_hidden })
+    }
+
+    /// Erases a copy that has outlived its original. Returns `false`, with a warning, if it can't.
+    pub(crate) async fn erase(&self, key: impl Into<Bytes>) -> bool {
+        let erased = Box::pin(self.client.admin().erase(&self.topic, key, false)).await;
+        let warn = |error: &AdminError| {
+            tracing::warn!(topic = self.topic, %error, "a copy of an erased event is not erased");
+        };
+        erased.inspect_err(warn).is_ok()
+    }
+
+    async fn list(&self, topics: &[&str]) -> Result<ListErasedKeysResponse, AdminError> {
+        match Box::pin(self.client.admin().erased_keys(topics, self.after_id)).await {
+            Err(error) if !error.retriable() => {
+                tracing::warn!(topic = self.topic, %error, "a copy may outlive its erasure");
+                Ok(ListErasedKeysResponse::default())
+            }
+            listed => listed.map(Option::unwrap_or_default),
+        }
+    }
+}
+
+impl Overtaken {
+    /// Whether one of them is that of a key in a topic with originals.
+    pub(crate) fn has(&self, origin: &str, key: &[u8]) -> bool {
+        let Some(ErasedKey { salt, .. }) = self.keys.first() else { return false };
+        let hash = digest(&SHA256, &[&salt[..], &key_of_copies(origin, key)].concat());
+        self.keys.iter().any(|erased| erased.digest[..] == hash.as_ref()[..16])
+    }
+}
+
+/// Stands for the copies of a key's events (docs/formats/copies.md).
+fn key_of_copies(origin: &str, key: &[u8]) -> Vec<u8> {
+    [b"\xffcopy of ", origin.as_bytes(), b"/", key].concat()
+}
+
+/// The records at these offsets that are erased or compacted. One counts as present if retention
+/// has deleted it, or its topic is gone or closed.
+pub(crate) async fn missing(
+    client: &Client,
+    records: impl IntoIterator<Item = (TopicPartition, u64)>,
+) -> Result<BTreeSet<(TopicPartition, u64)>, ReadError> {
+    let (mut sources, mut missing) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeSet::new());
+    for (partition, offset) in records {
+        sources.entry(partition).or_default().insert(offset);
+    }
+    for (partition, offsets) in sources {
+        let offsets = Vec::from_iter(offsets);
+        let mut rest = &offsets[..];
+        while let Some(&first) = rest.first() {
+            let count = match Box::pin(read_at(client, &partition, rest)).await {
+                Ok((found, count)) => {
+                    let is_missing =
+                        |it: &&u64| found.binary_search_by_key(*it, |it| it.offset).is_err();
+                    let offsets = rest[..count].iter().filter(is_missing);
+                    missing.extend(offsets.map(|offset| (partition.clone(), *offset)));
+                    count
+                }
+                Err(ReadError::OffsetOutOfRange { log_start_offset: start, .. })
+                    if first < start =>
+                {
+                    rest.partition_point(|offset| *offset < start)
+                }
+                Err(error) if error.retriable() => return Err(error),
+                Err(_) => rest.len(),
+            };
+            rest = &rest[count..];
+        }
+    }
+    Ok(missing)
+}
