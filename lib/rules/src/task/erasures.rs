@@ -23,7 +23,7 @@ use crate::rule::By;
 
 /// How often a task with a state asks while nothing happens.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
-/// Limits the states that a task erases after one answer. Further ones get tombstones.
+/// Limits the states that a task erases after one answer. Further ones keep their tombstones.
 const ERASURES_MAX: usize = 16;
 /// A task goes on after so long without knowing whether its rejections have overtaken an erasure.
 const CHECK_WITHIN: Duration = Duration::from_secs(10);
@@ -50,6 +50,11 @@ impl Erased {
         })
     }
 
+    /// Whether the nodes have erased the copies of this `TOPIC/KEY` in a topic.
+    fn has_copies(&self, topic: &str, original: &[u8]) -> bool {
+        self.has(topic.as_bytes(), &[b"\xffcopy of ", original].concat())
+    }
+
     fn has_original(&self, original: &[u8]) -> bool {
         let slash = original.iter().position(|byte| *byte == b'/');
         slash.is_some_and(|index| self.has(&original[..index], &original[index + 1..]))
@@ -72,9 +77,6 @@ impl Task<'_> {
         let erased = self.list_erasures().await?;
         let committed = std::mem::take(&mut self.recently_committed);
         let Some(erased) = erased else { return Ok(()) };
-        let state = self.context.rules.state_topic();
-        let is_state_erased = erased.digests.contains_key(state.as_bytes());
-        let overtaking = is_state_erased.then(|| BTreeSet::from_iter(committed));
         if erased.is_incomplete && has_state && self.erasure_id.is_some() {
             let source = "an erasure may have changed its state".into();
             return Err(RunError::Cluster { source, may_pass: true });
@@ -82,7 +84,7 @@ impl Task<'_> {
         if !erased.is_empty() {
             inputs.refetch(|topic, key| erased.is_incomplete || erased.has(topic.as_bytes(), key));
         }
-        self.remove_erased(&erased, overtaking, inputs).await
+        self.remove_erased(&erased, Some(BTreeSet::from_iter(committed)), inputs).await
     }
 
     /// `None` if the rule has no state, or the node can't tell.
@@ -108,7 +110,8 @@ impl Task<'_> {
     }
 
     /// Removes the states of erased events. A tombstone has the key, so it writes one only if the
-    /// topic may still have the state: `overtaking` has those keys, and `None` stands for all.
+    /// topic may still have the state: if the nodes have not erased it there, or its commit may have
+    /// overtaken that. `overtaking` has those keys, and `None` stands for all.
     pub(super) async fn remove_erased(
         &mut self,
         erased: &Erased,
@@ -122,37 +125,44 @@ impl Task<'_> {
                 self.collect(inputs).await?;
             }
         } else if self.erasure_id.is_some() && !erased.digests.is_empty() {
-            let mut erasures_left = ERASURES_MAX;
+            let topic = self.context.rules.state_topic();
+            let is_unreached =
+                |it: &[u8]| erased.has_original(it) && !erased.has_copies(&topic, it);
+            let (unreached, mut late) =
+                (BTreeSet::from_iter(self.engine.erased_states(is_unreached)), Vec::new());
             for key in self.engine.erased_states(|original| erased.has_original(original)) {
-                let mut is_stored =
-                    overtaking.as_ref().is_none_or(|it| it.contains(&xxh3_64(&key)));
-                if is_stored && erasures_left > 0 {
-                    is_stored = !self.erase_state(&key).await?;
-                    erasures_left = if is_stored { 0 } else { erasures_left - 1 };
-                }
-                if is_stored || !self.engine.store.forget(&key) {
+                let is_late = overtaking.as_ref().is_none_or(|it| it.contains(&xxh3_64(&key)));
+                if is_late || unreached.contains(&key) || !self.engine.store.forget(&key) {
                     self.engine.store.set(&key, None);
                     self.collect(inputs).await?;
+                    late.extend((!unreached.contains(&key)).then_some(key));
                 }
             }
+            self.erase_states(&late, inputs).await?;
         }
         self.erasure_id = Some(erased.id_last);
         Ok(())
     }
 
-    /// Returns `false` if the cluster refuses. An erasure that may yet begin restarts the task,
-    /// since it would reach the key's next state.
-    async fn erase_state(&self, key: &[u8]) -> Result<bool, RunError> {
-        let (admin, topic) = (self.context.client.admin(), self.context.rules.state_topic());
-        let erased = Box::pin(admin.erase(&topic, state_key(&self.key, key), false)).await;
-        match erased.map_err(RunError::from) {
-            Err(error) if !error.may_pass() => {
-                let text = format!("an erased state stays until compaction: {error}");
-                self.context.warn(&self.engine.rule, &text);
-                Ok(false)
-            }
-            erased => erased.map(|_| true),
+    /// An erasure that may yet begin restarts the task, since it would reach the key's next state.
+    async fn erase_states(&mut self, keys: &[Vec<u8>], inputs: &Inputs) -> Result<(), RunError> {
+        if !keys.is_empty() {
+            // BEFORE the erasures, which no checkpoint fences: another runner may have the task.
+            Box::pin(self.write(inputs)).await?;
         }
+        let (admin, topic) = (self.context.client.admin(), self.context.rules.state_topic());
+        for key in keys.iter().take(ERASURES_MAX) {
+            let erased = Box::pin(admin.erase(&topic, state_key(&self.key, key), false)).await;
+            match erased.map_err(RunError::from) {
+                Err(error) if !error.may_pass() => {
+                    let text = format!("an erased state stays until compaction: {error}");
+                    self.context.warn(&self.engine.rule, &text);
+                    break;
+                }
+                erased => drop(erased?),
+            }
+        }
+        Ok(())
     }
 
     /// Call it when the engine has applied this event, and still has its outputs.
