@@ -69,11 +69,17 @@ impl<A: Aggregate> Repository<A> {
         let (Topic { configs, .. }, lineage) = described?;
         let mapping =
             Mapping::of_settings(|name| configs.get(name).map(String::as_str)).to_string();
-        let last = last?;
+        let mut last = last?;
         // Read the version AFTER the snapshot, which may have been stored a moment ago.
         let version = version_of(client, &self.topic, of).await?;
         let (client, topic, origin) = (client.clone(), topic.clone(), self.topic.clone());
         let place = Place { client, topic, key, origin, origin_key: of.clone() };
+        if let Some(snapshot) = &last
+            && snapshot.header(TOPIC_ID) != Some(lineage.topic_id.as_bytes())
+            && Box::pin(place.has_other_event(snapshot)).await?
+        {
+            last = None;
+        }
         Ok(SnapshotStore { place, last, lineage, version, mapping })
     }
 }
@@ -155,6 +161,20 @@ impl Place {
         let partition = client.partition_of_key(topic, key).await?;
         Box::pin(client.append(topic, partition, records, AppendOptions::default())).await?;
         Ok(())
+    }
+
+    /// Whether a snapshot's version is that of another event now. A restore aborts the transactions
+    /// that were open at its moment, so it can lose events below a shared end.
+    async fn has_other_event(&self, snapshot: &ConsumedRecord) -> Result<bool, ReadError> {
+        let position = number::<u64>(snapshot, VERSION).zip(number::<u64>(snapshot, OFFSET));
+        let Some((version, offset)) = position else { return Ok(false) };
+        let after_version = version.saturating_sub(1);
+        let options = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
+        match self.client.read_key(&self.origin, self.origin_key.clone(), options).await {
+            Ok(page) => Ok(page.records.first().is_none_or(|it| it.record.offset != offset)),
+            Err(ReadError::KeyGone { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     fn write(&self) -> CopyWrite {

@@ -6,9 +6,10 @@ use std::io::Read as _;
 use std::path::Path;
 use std::process::Command;
 
+use quipu_client::{AppendRecord, Client, ClientConfig, Header, Moment, Repository, Snapshots};
 use serde_json::Value;
 
-use crate::integrity::until;
+use crate::integrity::{LastValue, until};
 use crate::local::{LocalCluster, Running, words};
 
 /// `counted` emits a key's count at its third event, which shows whether its state is right.
@@ -263,4 +264,31 @@ fn a_dead_letter_holds_for_a_restored_event_and_not_for_a_new_one_at_its_offset(
     local.succeed(&words("dead-letters retry g --all"), "");
     assert_eq!(handle(all), "2 kept lost new");
     assert_eq!(local.succeed(&words("dead-letters ls g -o json"), ""), "");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_snapshot_of_an_ancestor_is_used_only_if_its_version_has_the_same_event() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = with_backup(folder.path());
+    for topic in ["orders", "snapshots"] {
+        local.succeed(&["topic", "create", topic, "--set", "keys=indexed"], "");
+    }
+    append(&local, "orders", "b:other a:event");
+    let client = Client::connect(ClientConfig::new([local.address()])).await.unwrap();
+    let ancestor = client.admin().describe_topic("orders").await.unwrap().topic_id;
+    restore(&local, "orders", &back_up(&local));
+    let snapshots = Snapshots { topic: "snapshots".into(), name: "last".into(), every: 9 };
+    let orders = Repository::new(&client, "orders", LastValue(None)).with_snapshots(snapshots);
+    // The second is as if the restore had aborted an event of the key at offset 0.
+    for (offset, expected) in [("1", "snapshot"), ("0", "event")] {
+        let names = ["topic-id", "partition", "offset", "version", "time-ms"];
+        let headers = names.into_iter().zip([&ancestor, "0", offset, "1", "0"]);
+        let headers =
+            headers.map(|(it, value)| Header::new(format!("snapshot-{it}"), value.to_owned()));
+        let (key, headers) = (Some("orders\0last\0a".into()), headers.collect());
+        let snapshot = AppendRecord { key, headers, ..AppendRecord::new("snapshot") };
+        client.append("snapshots", 0, vec![snapshot], Default::default()).await.unwrap();
+        let loaded = orders.load("a", Moment::Now).await.unwrap();
+        assert_eq!(loaded.state.0.unwrap(), expected);
+    }
 }

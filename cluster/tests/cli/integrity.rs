@@ -136,7 +136,7 @@ fn proofs_say_what_they_do_not_cover() {
 }
 
 #[derive(Clone)]
-struct LastValue(Option<Bytes>);
+pub(crate) struct LastValue(pub(crate) Option<Bytes>);
 
 impl Aggregate for LastValue {
     type Error = String;
@@ -148,6 +148,10 @@ impl Aggregate for LastValue {
 
     fn snapshot(&self) -> Option<Bytes> {
         self.0.clone()
+    }
+
+    fn restored(&self, snapshot: &[u8]) -> Option<Self> {
+        Some(LastValue(Some(Bytes::copy_from_slice(snapshot))))
     }
 }
 
