@@ -3,7 +3,7 @@
 //! A step may be dropped at any await, and a request may arrive after its own retry. So
 //! [`Session::settle`] goes by what the cluster describes, and can be called again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use anyhow::bail;
 use quipu_client::{AdminError, Lineage, NewTopic, Outcome, RestoreRequest, Topic};
@@ -50,6 +50,8 @@ pub(super) struct TopicState {
     lives: BTreeMap<String, usize>,
     /// The moment that replaces the topic, and the tick before which it has all commits.
     restore: Option<(u64, Tick)>,
+    /// The changes that the current life is yet to get, although the model may know them.
+    changes: VecDeque<Settings>,
 }
 
 impl EverythingWorkload {
@@ -74,6 +76,7 @@ impl EverythingWorkload {
         settings.extend(restore.iter().flat_map(|it| &model.lives[it.parent].settings));
         state.life = Some(model.lives.len());
         state.id.clone_from(&described.topic_id);
+        state.changes.clear();
         state.lives.insert(described.topic_id.clone(), model.lives.len());
         model.lives.push(Life { topic, span: Span::since(self.tick()), settings, restore });
     }
@@ -94,6 +97,7 @@ impl Session {
             tracing::debug!(topic, %error, "a topic is not settled");
             self.worker.pause(150).await;
         }
+        Box::pin(self.send_changes(topic)).await;
     }
 
     /// Deletes the topic, and restores it or creates it again.
@@ -147,6 +151,20 @@ impl Session {
     }
 
     async fn alter(&mut self, topic: usize, settings: Settings) {
+        self.shared.topics[topic].borrow_mut().changes.push_back(settings);
+        self.send_changes(topic).await;
+    }
+
+    async fn send_changes(&mut self, topic: usize) {
+        let shared = self.shared.clone();
+        let first = || shared.topics[topic].borrow().changes.front().copied();
+        while let Some(settings) = first() {
+            self.send_change(topic, settings).await;
+            shared.topics[topic].borrow_mut().changes.pop_front();
+        }
+    }
+
+    async fn send_change(&mut self, topic: usize, settings: Settings) {
         let settings = || settings.iter().copied().map(owned);
         self.shared.note(format!("topic {topic} gets {:?}", Vec::from_iter(settings())));
         while let Err(error) = self.client.admin().alter_topic(TOPICS[topic], settings()).await {
