@@ -110,8 +110,8 @@ impl Task<'_> {
     }
 
     /// Removes the states of erased events. A tombstone has the key, so it writes one only if the
-    /// topic may still have the state: if the nodes have not erased it there, or its commit may have
-    /// overtaken that. `overtaking` has those keys, and `None` stands for all.
+    /// topic may still have the state: if the nodes have not erased it there, or its commit may
+    /// have overtaken that. `overtaking` has those keys, and `None` stands for all.
     pub(super) async fn remove_erased(
         &mut self,
         erased: &Erased,
