@@ -292,3 +292,12 @@ async fn a_snapshot_of_an_ancestor_is_used_only_if_its_version_has_the_same_even
         assert_eq!(loaded.state.0.unwrap(), expected);
     }
 }
+
+#[test]
+fn a_topic_that_the_backup_lacks_is_refused_with_its_beginning_if_the_moment_is_older() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = with_backup(folder.path());
+    let refusal = |moment: &str| local.fail(&["restore", "--topic", "gone", "--at", moment], "");
+    assert!(refusal(&back_up(&local)).contains("no complete backup with a topic gone"));
+    assert!(refusal("2020-01-01T00:00:00Z").contains("the backup begins at"));
+}

@@ -123,12 +123,15 @@ impl ClusterNode {
             return Err(refused(why));
         }
         backups.sort_by_key(|backup| backup.folder != own);
-        let mut fault = None;
+        let (mut fault, mut since_ms) = (None, 0);
         for backup in backups {
             let latest = match backup.latest().await {
                 Err(error) if error.is_loss() => fault.replace(error).and(None),
                 latest => latest?,
             };
+            if let Some(latest) = latest.as_ref().filter(|_| backup.folder == own) {
+                since_ms = latest.since_ms;
+            }
             let is_whole = |it: &Manifest| through_ms(it).is_some() && has_topic(it, topic);
             match latest.filter(is_whole) {
                 Some(latest) if backup.folder == own && !topic.is_empty() => {
@@ -149,6 +152,11 @@ impl ClusterNode {
             (0, _) if topic.is_empty() => {
                 refused(format!("{url} has no complete backup of another cluster"))
             }
+            // A deleted topic leaves the backup with the last of its moments.
+            (0, _) if request.at_ms.is_some_and(|at_ms| at_ms < since_ms) => refused(format!(
+                "the backup begins at {}, and has no topic {topic} since then",
+                Moment(since_ms)
+            )),
             (0, _) => refused(format!("{url} has no complete backup with a topic {topic}")),
             _ if is_chosen => {
                 refused(format!("choose one of these backups with --cluster: {names}"))
