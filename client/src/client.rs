@@ -13,7 +13,7 @@ use crate::calls::CallPolicy;
 use crate::config::{Backoff, ClientConfig, Clock};
 use crate::connections::Connections;
 use crate::consumer::{Consumer, ConsumerConfig};
-use crate::copies::HiddenIds;
+use crate::copies::SeenErasures;
 use crate::discovery::PARTITIONS_KNOWN_FOR;
 use crate::error::{CallError, ConnectError};
 use crate::events::LeftOutListener;
@@ -54,7 +54,7 @@ pub(crate) struct Shared {
     routing: Arc<Mutex<Routing>>,
     rng: Mutex<fastrand::Rng>,
     pub(crate) idle_producers: Arc<IdleProducers>,
-    pub(crate) hidden_ids: Arc<HiddenIds>,
+    pub(crate) seen_erasures: Arc<SeenErasures>,
     /// Held during a topic metadata refresh, so that all calls that lost the same leader share one
     /// request.
     pub(crate) refreshing: Arc<tokio::sync::Mutex<()>>,
@@ -95,7 +95,7 @@ impl Client {
             rng: Mutex::new(rng),
             refreshing: Arc::default(),
             idle_producers: Arc::default(),
-            hidden_ids: Arc::default(),
+            seen_erasures: Arc::default(),
             config,
         };
         let nodes = shared.routing().nodes_round_robin(Instant::now());
@@ -129,7 +129,7 @@ impl Client {
             rng: Mutex::new(own.fork_rng()),
             refreshing: Arc::clone(&own.refreshing),
             idle_producers: Arc::clone(&own.idle_producers),
-            hidden_ids: Arc::clone(&own.hidden_ids),
+            seen_erasures: Arc::clone(&own.seen_erasures),
         };
         Ok(Client { shared: Arc::new(shared), ..self.clone() })
     }

@@ -13,14 +13,16 @@ use ring::digest::{SHA256, digest};
 use tokio::time::timeout;
 
 use crate::dead_letters::index::read_at;
-use crate::{AdminError, Client, DeadLetterError, ReadError, TopicPartition};
+use crate::{AdminError, CallError, Client, DeadLetterError, ErrorCode, ReadError, TopicPartition};
 
 /// A writer waits no longer for a partition of the originals.
 pub(crate) const HIDDEN_WITHIN: Duration = Duration::from_secs(2);
+/// How often [`Client::erase_late_copies`] waits that long.
+const CHECKS_MAX: usize = 4;
 
 /// For a topic with copies and one with originals, the id through which both hide the erased keys.
 #[derive(Debug, Default)]
-pub(crate) struct HiddenIds(Mutex<BTreeMap<(String, String), u64>>);
+pub(crate) struct SeenErasures(Mutex<BTreeMap<(String, String), u64>>);
 
 /// One write of copies.
 pub(crate) struct CopyWrite {
@@ -31,7 +33,7 @@ pub(crate) struct CopyWrite {
 }
 
 /// The open erasures that the reads before a write may have missed.
-pub(crate) struct Overtaken {
+pub(crate) struct ConcurrentErasures {
     keys: Vec<ErasedKey>,
     /// No read returns their originals any more.
     pub(crate) is_hidden: bool,
@@ -59,22 +61,27 @@ impl Client {
     ) -> Result<(), DeadLetterError> {
         let origins = events.iter().map(|it| it.partition.topic.clone()).collect();
         let write = CopyWrite { after_id: 0, ..CopyWrite::begin(self, topic, origins) };
-        let overtaken = write.overtaken().await?;
-        events.retain(|it| overtaken.has(&it.partition.topic, &it.key));
-        let place = |it: &Original| (it.partition.clone(), it.offset);
-        let missing = missing(self, Vec::from_iter(events.iter().map(place))).await?;
-        events.retain(|it| missing.contains(&place(it)));
-        let keys = events.iter().map(|it| key_of_copies(&it.partition.topic, &it.key));
-        for key in BTreeSet::from_iter(keys) {
-            if !write.erase(key).await {
-                break;
+        for _ in 0..CHECKS_MAX {
+            let erasures = write.concurrent_erasures().await?;
+            events.retain(|event| erasures.has(&event.partition.topic, &event.key));
+            let position = |event: &Original| (event.partition.clone(), event.offset);
+            let missing = missing(self, Vec::from_iter(events.iter().map(position))).await?;
+            let gone = events.extract_if(.., |event| missing.contains(&position(event)));
+            let keys = gone.map(|event| key_of_copies(&event.partition.topic, &event.key));
+            for key in BTreeSet::from_iter(keys) {
+                if !write.erase(key).await {
+                    return Ok(());
+                }
+            }
+            if erasures.is_hidden || events.is_empty() {
+                return Ok(());
             }
         }
-        Ok(())
+        Err(not_hidden_yet())
     }
 }
 
-impl HiddenIds {
+impl SeenErasures {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(String, String), u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -83,23 +90,23 @@ impl HiddenIds {
 impl CopyWrite {
     /// Call it BEFORE the last read of the originals.
     pub(crate) fn begin(client: &Client, topic: &str, origins: BTreeSet<String>) -> CopyWrite {
-        let ids = client.shared.hidden_ids.lock();
+        let ids = client.shared.seen_erasures.lock();
         let id = |origin: &String| ids.get(&(topic.to_owned(), origin.clone())).copied();
         let after_id = origins.iter().map(id).min().flatten().unwrap_or(0);
         CopyWrite { client: client.clone(), topic: topic.to_owned(), origins, after_id }
     }
 
     /// Call it AFTER the write, also if that has failed. Fails only if a repeat may succeed.
-    pub(crate) async fn overtaken(&self) -> Result<Overtaken, AdminError> {
+    pub(crate) async fn concurrent_erasures(&self) -> Result<ConcurrentErasures, AdminError> {
         let ListErasedKeysResponse { keys, id_last, .. } = self.list(&[&self.topic]).await?;
         let origins = Vec::from_iter(self.origins.iter().map(String::as_str));
         let is_hidden = keys.is_empty()
             || matches!(timeout(HIDDEN_WITHIN, self.list(&origins)).await, Ok(Ok(_)));
         if is_hidden {
             let ids = self.origins.iter().map(|it| ((self.topic.clone(), it.clone()), id_last));
-            self.client.shared.hidden_ids.lock().extend(ids);
+            self.client.shared.seen_erasures.lock().extend(ids);
         }
-        Ok(Overtaken { keys, is_hidden })
+        Ok(ConcurrentErasures { keys, is_hidden })
     }
 
     /// Erases a copy that has outlived its original. Returns `false`, with a warning, if it can't.
@@ -122,13 +129,20 @@ impl CopyWrite {
     }
 }
 
-impl Overtaken {
+impl ConcurrentErasures {
     /// Whether one of them is that of a key in a topic with originals.
     pub(crate) fn has(&self, origin: &str, key: &[u8]) -> bool {
         let Some(ErasedKey { salt, .. }) = self.keys.first() else { return false };
         let hash = digest(&SHA256, &[&salt[..], &key_of_copies(origin, key)].concat());
         self.keys.iter().any(|erased| erased.digest[..] == hash.as_ref()[..16])
     }
+}
+
+/// The error of a writer who can't tell whether a present event precedes the erasure of its key.
+pub(crate) fn not_hidden_yet() -> DeadLetterError {
+    let message = "the erasure of a copied event's key waits for a partition".to_owned();
+    let error = CallError::rejected_locally(ErrorCode::LeaderUnknown, message);
+    ReadError::from(CallError { retriable: true, ..error }).into()
 }
 
 /// Stands for the copies of a key's events (docs/formats/copies.md).

@@ -35,7 +35,7 @@ const CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// Reads and writes the snapshots of one aggregate.
 pub(super) struct SnapshotStore {
-    place: Place,
+    location: Location,
     last: Option<ConsumedRecord>,
     /// Of that topic. `version` is the current version of its key there.
     lineage: Lineage,
@@ -46,7 +46,7 @@ pub(super) struct SnapshotStore {
 
 /// Where the snapshots of one aggregate are, and its events.
 #[derive(Clone)]
-struct Place {
+struct Location {
     client: Client,
     topic: String,
     key: Bytes,
@@ -73,14 +73,14 @@ impl<A: Aggregate> Repository<A> {
         // Read the version AFTER the snapshot, which may have been stored a moment ago.
         let version = version_of(client, &self.topic, of).await?;
         let (client, topic, origin) = (client.clone(), topic.clone(), self.topic.clone());
-        let place = Place { client, topic, key, origin, origin_key: of.clone() };
+        let location = Location { client, topic, key, origin, origin_key: of.clone() };
         if let Some(snapshot) = &last
             && snapshot.header(TOPIC_ID) != Some(lineage.topic_id.as_bytes())
-            && Box::pin(place.has_other_event(snapshot)).await?
+            && Box::pin(location.has_other_event(snapshot)).await?
         {
             last = None;
         }
-        Ok(SnapshotStore { place, last, lineage, version, mapping })
+        Ok(SnapshotStore { location, last, lineage, version, mapping })
     }
 }
 
@@ -112,7 +112,7 @@ impl SnapshotStore {
     /// Stores a snapshot. A failure is only logged, because it merely slows the next load.
     pub(super) async fn store<A: Aggregate>(&self, loaded: &mut Loaded<A>) {
         let Some(value) = loaded.state.snapshot() else { return };
-        let Place { client, topic, origin, .. } = &self.place;
+        let Location { client, topic, origin, .. } = &self.location;
         if let Err(error) = Box::pin(client.admin().declare_copies(topic, &[origin])).await {
             tracing::warn!(topic, %error, "erasures don't reach these snapshots");
             // A program that may not declare them still needs its snapshots.
@@ -133,12 +133,12 @@ impl SnapshotStore {
             headers.push(Header::new(MAPPING, self.mapping.clone()));
         }
         let record = AppendRecord { headers, ..AppendRecord::new(value) };
-        let (place, base_version) = (self.place.clone(), loaded.base_version);
+        let (location, base_version) = (self.location.clone(), loaded.base_version);
         let (sender, appended) = oneshot::channel();
         // A task of its own, so that a cancelled load leaves no snapshot unchecked.
         let checked = tokio::spawn(Box::pin(async move {
-            drop(sender.send(place.append(record).await));
-            place.remove_if_erased(base_version).await;
+            drop(sender.send(location.append(record).await));
+            location.remove_if_erased(base_version).await;
         }));
         match appended.await {
             Ok(Ok(())) => loaded.snapshot_version = loaded.version,
@@ -150,13 +150,13 @@ impl SnapshotStore {
 
     /// Removes a snapshot whose writer has failed before it saw the erasure of its events.
     pub(super) async fn remove(&self) {
-        self.place.remove().await;
+        self.location.remove().await;
     }
 }
 
-impl Place {
+impl Location {
     async fn append(&self, record: AppendRecord) -> Result<(), AppendError> {
-        let Place { client, topic, key, .. } = self;
+        let Location { client, topic, key, .. } = self;
         let records = vec![AppendRecord { key: Some(key.clone()), ..record }];
         let partition = client.partition_of_key(topic, key).await?;
         Box::pin(client.append(topic, partition, records, AppendOptions::default())).await?;
@@ -183,9 +183,9 @@ impl Place {
 
     /// `after_version` is the [`Loaded::base_version`] of the snapshot that was just stored.
     async fn remove_if_erased(&self, after_version: u64) {
-        let Place { client, topic, origin, origin_key, .. } = self;
+        let Location { client, topic, origin, origin_key, .. } = self;
         for _ in 0..CHECKS_MAX {
-            let is_hidden = self.write().overtaken().await.is_ok_and(|it| it.is_hidden);
+            let is_hidden = self.write().concurrent_erasures().await.is_ok_and(|it| it.is_hidden);
             let options = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
             match Box::pin(client.erased_version(origin, origin_key.clone(), options)).await {
                 Ok(1..) => return self.remove().await,

@@ -5,8 +5,8 @@
 
 use super::index::Sequence;
 use super::{DeadLetter, DeadLetterError, DeadLetters, format};
-use crate::copies::{CopyWrite, missing};
-use crate::{AppendRecord, CallError, ConsumedRecord, ErrorCode, ReadError, TopicPartition};
+use crate::copies::{CopyWrite, missing, not_hidden_yet};
+use crate::{AppendRecord, ConsumedRecord, ReadError, TopicPartition};
 
 /// Limits the erasures after one write. Further letters are left to their tombstones.
 const ERASURES_MAX: usize = 16;
@@ -28,9 +28,9 @@ impl DeadLetters {
         let all = Vec::from_iter(present.iter().flat_map(|letter| records(letter)));
         // A write that has failed may have been stored too.
         let written = self.write(all).await;
-        let overtaken = write.overtaken().await?;
+        let erasures = write.concurrent_erasures().await?;
         present.retain(|DeadLetter { record, .. }| {
-            record.key.as_ref().is_some_and(|key| overtaken.has(&record.topic, key))
+            record.key.as_ref().is_some_and(|key| erasures.has(&record.topic, key))
         });
         let (kept, gone) = self.split_by_source(present).await?;
         self.write(gone.iter().map(|letter| format::tombstone(letter)).collect()).await?;
@@ -40,10 +40,8 @@ impl DeadLetters {
             }
         }
         // Only then have the kept events followed the erasure of their key.
-        if !overtaken.is_hidden && !kept.is_empty() {
-            let message = "the erasure of a letter's key waits for a partition".to_owned();
-            let error = CallError::rejected_locally(ErrorCode::LeaderUnknown, message);
-            return Err(ReadError::from(CallError { retriable: true, ..error }).into());
+        if !erasures.is_hidden && !kept.is_empty() {
+            return Err(not_hidden_yet());
         }
         written.map(|()| count - gone.len())
     }
