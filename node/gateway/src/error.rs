@@ -73,6 +73,10 @@ impl IntoApiError for GroupError {
     fn into_api_error(self) -> ApiError {
         match self {
             GroupError::Call(call) => call.into_api_error(),
+            GroupError::OffsetBeyondEnd { ref message, .. } => {
+                let prefix = format!("{}: ", self.code());
+                error(self.code(), &message.strip_prefix(&prefix).unwrap_or(message))
+            }
             _ => error(self.code(), &self),
         }
     }
