@@ -1,8 +1,8 @@
 //! Why a file is refused, and why a runner ends.
 
 use quipu_client::{
-    AdminError, AppendError, CallError, Code, ConnectError, ErrorCode, GroupConsumeError,
-    GroupError, Outcome, ProcessByKeyError, ReadError,
+    AdminError, AppendError, CallError, Code, ConnectError, DeadLetterError, ErrorCode,
+    GroupConsumeError, GroupError, Outcome, ProcessByKeyError, ReadError,
 };
 
 /// A file of rules is wrong, or does not fit the cluster.
@@ -101,6 +101,19 @@ impl From<ProcessByKeyError> for RunError {
     fn from(error: ProcessByKeyError) -> RunError {
         match error {
             ProcessByKeyError::Consume(error) => error.into(),
+            ProcessByKeyError::DeadLetters(ref cause) => {
+                use ErrorCode::{OffsetBeyondEnd, OffsetOutOfRange, UnknownTopic};
+                let code = match cause {
+                    DeadLetterError::Read(cause) => cause.code(),
+                    DeadLetterError::Append(cause) => cause.code(),
+                    DeadLetterError::Create(cause) => cause.code(),
+                    _ => Code::InvalidInput,
+                };
+                // The letters' topic was deleted or replaced. The next start creates and reads it.
+                let may_pass =
+                    matches!(code, Code::Server(UnknownTopic | OffsetOutOfRange | OffsetBeyondEnd));
+                RunError::Cluster { source: error.into(), may_pass }
+            }
             other => RunError::Cluster { source: other.into(), may_pass: false },
         }
     }

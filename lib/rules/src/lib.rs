@@ -15,6 +15,7 @@ mod append_time;
 mod checkpoint;
 mod dry_run;
 mod engine;
+mod erased;
 mod error;
 mod file;
 mod flow;

@@ -29,7 +29,7 @@ use crate::webhook::Caller;
 /// How often a runner looks for new partitions, and how long it waits for the answer.
 const DESCRIBE_EVERY: Duration = Duration::from_secs(10);
 const DESCRIBE_WITHIN: Duration = Duration::from_secs(2);
-const RESTART_PAUSE: Duration = Duration::from_millis(500);
+pub(crate) const RESTART_PAUSE: Duration = Duration::from_millis(500);
 /// Each rule warns at most once in this time.
 const WARN_EVERY: Duration = Duration::from_secs(10);
 /// A rule that waits for longer says what for.
@@ -96,10 +96,9 @@ pub async fn run(
     };
     let (stops_webhooks, mut webhooks) = (watch::Sender::new(()), JoinSet::new());
     for (rule, caller) in callers {
-        let (context, mut stopped) = (context.clone(), stops_webhooks.subscribe());
+        let (context, stopped) = (context.clone(), stops_webhooks.subscribe());
         webhooks.spawn(async move {
-            let stop = async { drop(stopped.changed().await) };
-            caller.run(&context, &rule, stop).await.map_err(|error| of_rule(&rule, error))
+            caller.run(&context, &rule, stopped).await.map_err(|error| of_rule(&rule, error))
         });
     }
     let reassigned = Arc::new(Notify::new());

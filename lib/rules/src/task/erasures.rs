@@ -5,18 +5,18 @@
 //!
 //! A commit may overtake an erasure. The task then erases its copies once more.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quipu_client::{Original, TopicPartition};
 use quipu_event::Event;
-use ring::digest::{Context, SHA256};
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Task, state_key};
 use crate::engine::is_rejection;
+use crate::erased::Erased;
 use crate::error::RunError;
 use crate::inputs::Inputs;
 use crate::rule::By;
@@ -27,39 +27,6 @@ const IDLE_EVERY: Duration = Duration::from_secs(1);
 const ERASURES_MAX: usize = 16;
 /// A task goes on after so long without knowing whether its rejections have overtaken an erasure.
 const CHECK_WITHIN: Duration = Duration::from_secs(10);
-
-/// The erasures since a task has last asked.
-pub(super) struct Erased {
-    id_last: u64,
-    /// There may be more, whose keys the cluster has forgotten.
-    is_incomplete: bool,
-    /// The salt and the digests of the keys, by topic.
-    digests: BTreeMap<Vec<u8>, (Bytes, BTreeSet<Bytes>)>,
-}
-
-impl Erased {
-    pub(super) fn is_empty(&self) -> bool {
-        self.digests.is_empty() && !self.is_incomplete
-    }
-
-    fn has(&self, topic: &[u8], key: &[u8]) -> bool {
-        self.digests.get(topic).is_some_and(|(salt, digests)| {
-            let mut hash = Context::new(&SHA256);
-            [&salt[..], key].iter().for_each(|part| hash.update(part));
-            digests.contains(&hash.finish().as_ref()[..16])
-        })
-    }
-
-    /// Whether the nodes have erased the copies of this `TOPIC/KEY` in a topic.
-    fn has_copies(&self, topic: &str, original: &[u8]) -> bool {
-        self.has(topic.as_bytes(), &[b"\xffcopy of ", original].concat())
-    }
-
-    fn has_original(&self, original: &[u8]) -> bool {
-        let slash = original.iter().position(|byte| *byte == b'/');
-        slash.is_some_and(|index| self.has(&original[..index], &original[index + 1..]))
-    }
-}
 
 impl Task<'_> {
     /// Asks for erasures if the task is about to apply an event or fire a timer, or has not asked
@@ -82,7 +49,7 @@ impl Task<'_> {
             return Err(RunError::Cluster { source, may_pass: true });
         }
         if !erased.is_empty() {
-            inputs.refetch(|topic, key| erased.is_incomplete || erased.has(topic.as_bytes(), key));
+            inputs.refetch(|topic, key| erased.may_have(topic, key));
         }
         self.remove_erased(&erased, Some(BTreeSet::from_iter(committed)), inputs).await
     }
@@ -95,18 +62,10 @@ impl Task<'_> {
         }
         // With the state's topic, so that no later commit falls under an erasure there.
         let topics = Vec::from_iter(rule.from.iter().chain([&state]).map(String::as_str));
-        let admin = self.context.client.admin();
-        let listed = admin.erased_keys(&topics, self.erasure_id.unwrap_or(0)).await?;
+        let erased = Erased::after(&self.context.client, &topics, self.erasure_id.unwrap_or(0));
+        let erased = erased.await?;
         self.erasures_at = Instant::now();
-        Ok(listed.map(|listed| {
-            let mut digests = BTreeMap::<_, (Bytes, BTreeSet<_>)>::new();
-            for key in listed.keys {
-                let (_, of_topic) =
-                    digests.entry(key.topic.into_bytes()).or_insert((key.salt, BTreeSet::new()));
-                of_topic.insert(key.digest);
-            }
-            Erased { id_last: listed.id_last, is_incomplete: listed.is_incomplete, digests }
-        }))
+        Ok(erased)
     }
 
     /// Removes the states of erased events. A tombstone has the key, so it writes one only if the
@@ -124,7 +83,7 @@ impl Task<'_> {
                 self.engine.store.touch(&key);
                 self.collect(inputs).await?;
             }
-        } else if self.erasure_id.is_some() && !erased.digests.is_empty() {
+        } else if self.erasure_id.is_some() && erased.key_count() > 0 {
             let topic = self.context.rules.state_topic();
             let is_unreached =
                 |it: &[u8]| erased.has_original(it) && !erased.has_copies(&topic, it);

@@ -1,6 +1,8 @@
 //! Sends events to a service over HTTP, at least once: CloudEvents in structured mode, signed as
 //! Standard Webhooks specifies. Order, retries and dead letters are those of any handler by key.
 
+mod erasures;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -12,14 +14,16 @@ use quipu_query::cloudevents::line_of_record;
 use reqwest::StatusCode;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, RETRY_AFTER};
 use ring::hmac;
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, sleep_until};
 use xxhash_rust::xxh3::xxh3_128;
 
+use self::erasures::ErasureWatch;
 use crate::engine::decide;
 use crate::engine::output::{Draft, Input};
 use crate::error::RunError;
 use crate::rule::{Kind, Rule, Webhook};
-use crate::runner::Context;
+use crate::runner::{Context, RESTART_PAUSE};
 
 /// The circuit opens when this many calls have failed, and none has succeeded between. A failure
 /// that may be the event's own counts only once, so that such events use up their attempts.
@@ -97,13 +101,50 @@ impl Caller {
         })
     }
 
+    /// Runs until the sender of `stopped` is dropped.
     pub(crate) async fn run(
         &self,
         context: &Context,
         rule: &Rule,
-        stop: impl Future<Output = ()>,
+        mut stopped: watch::Receiver<()>,
     ) -> Result<(), RunError> {
         let Kind::Webhook(webhook) = &rule.kind else { return Ok(()) };
+        let erasures = tokio::select! {
+            biased;
+            _ = stopped.changed() => return Ok(()),
+            begun = Box::pin(ErasureWatch::begin(context, rule)) => begun,
+        };
+        while stopped.has_changed().is_ok() {
+            let mut is_stale = false;
+            let stop = async {
+                tokio::select! {
+                    biased;
+                    _ = stopped.changed() => {}
+                    () = Box::pin(erasures.until_stale()) => is_stale = true,
+                }
+            };
+            match Box::pin(self.consume(context, rule, webhook, &erasures, stop)).await {
+                // The last commit of a stale member fails if its session has ended.
+                Err(error) if (error.may_pass() || is_stale) && stopped.has_changed().is_ok() => {
+                    context.warn(rule, &format!("it starts again from its last commit: {error}"));
+                    sleep(RESTART_PAUSE).await;
+                }
+                ended => ended?,
+            }
+            erasures.forget();
+        }
+        Ok(())
+    }
+
+    /// Delivers events as one member of the rule's group.
+    async fn consume(
+        &self,
+        context: &Context,
+        rule: &Rule,
+        webhook: &Webhook,
+        erasures: &ErasureWatch<'_>,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), RunError> {
         let start = match context.start(rule) {
             Position::EntryTime(ms) => ResetPolicy::EntryTime(ms),
             _ => ResetPolicy::Earliest,
@@ -112,7 +153,8 @@ impl Caller {
         let mut consumer = context.client.group_consumer(config)?;
         let (report, name) = (context.options.report.clone(), rule.name.clone());
         consumer.on_missed(move |missed| report(&format!("rule {name}: {missed}")));
-        let handle = |record, topic_id| self.deliver(context, rule, webhook, record, topic_id);
+        let handle =
+            |record, topic_id| self.deliver(context, rule, webhook, erasures, record, topic_id);
         let ended =
             Box::pin(consumer.process_by_key_with_topic_id(webhook.handler.clone(), stop, handle))
                 .await;
@@ -125,6 +167,7 @@ impl Caller {
         context: &Context,
         rule: &Rule,
         webhook: &Webhook,
+        erasures: &ErasureWatch<'_>,
         record: ConsumedRecord,
         topic_id: Option<String>,
     ) -> Result<(), HandlerError> {
@@ -141,10 +184,15 @@ impl Caller {
         let body = body(rule, Input { topic, topic_id, event: &reader.event(&record) }, id);
         let Some(body) = body.map_err(HandlerError::permanent)? else { return Ok(()) };
 
+        erasures.check(&record)?;
         let admitted = self.gate.lock().admit(Instant::now(), id, webhook);
         let (at, is_test) = admitted.map_err(HandlerError::postponed)?;
         if at > Instant::now() {
             sleep_until(at).await;
+        }
+        // A test must be noted, or the circuit waits for its timeout.
+        if !is_test {
+            erasures.check(&record)?;
         }
         let called = self.call(webhook, id, body, context.now_ms() / 1_000).await;
         let is_open = self.gate.lock().note(Instant::now(), id, is_test, called.as_ref().err());
