@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
+use quipu_client::AdminError;
 use quipu_proto::v1;
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +21,13 @@ pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Resul
     confirm::deletion("the key's events in topic", &args.topic, args.yes)?;
     let key = args.key.map(Into::into).or(args.key_base64).context("name a key")?;
     let admin = connect(global).await?.admin();
-    let begun = admin.erase(&args.topic, key, args.now).await?;
+    let begun = match admin.erase(&args.topic, key, args.now).await {
+        Err(error @ AdminError::UnknownTopic { .. }) => bail!(
+            "{error}. If it was deleted, dead letters and a backup may still have the key: create \
+             the topic again, and erase the key there"
+        ),
+        begun => begun?,
+    };
     for (what, topics) in [
         ("restored topics or their sources", &begun.relatives),
         ("topics with copies", &begun.copies),

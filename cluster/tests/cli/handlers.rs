@@ -193,6 +193,20 @@ struct Service {
 }
 
 impl Service {
+    /// Returns a service and its port.
+    fn start(runtime: &Runtime) -> (Arc<Service>, u16) {
+        let (service, port) = (Arc::new(Service::default()), free_port());
+        let listener = runtime.block_on(TcpListener::bind(("127.0.0.1", port))).unwrap();
+        let serving = service.clone();
+        runtime.spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let service = serving.clone();
+                tokio::spawn(async move { service.answer(stream).await });
+            }
+        });
+        (service, port)
+    }
+
     async fn answer(&self, stream: TcpStream) -> Option<()> {
         let (mut stream, mut headers) = (BufReader::new(stream), BTreeMap::new());
         let mut line = String::new();
@@ -228,15 +242,7 @@ impl Service {
 #[test]
 fn a_webhook_is_signed_limited_and_retried_and_an_outage_makes_no_dead_letters() {
     let (folder, runtime) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
-    let (service, port) = (Arc::new(Service::default()), free_port());
-    let listener = runtime.block_on(TcpListener::bind(("127.0.0.1", port))).unwrap();
-    let serving = service.clone();
-    runtime.spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            let service = serving.clone();
-            tokio::spawn(async move { service.answer(stream).await });
-        }
-    });
+    let (service, port) = Service::start(&runtime);
     let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
     let rule = format!(
         "name = 'w'\n[rules.call]\nfrom = 'jobs'\nwebhook = 'http://127.0.0.1:{port}/hook'\n\
@@ -284,4 +290,45 @@ fn a_webhook_is_signed_limited_and_retried_and_an_outage_makes_no_dead_letters()
     until(|| has_accepted(84) && letters(&local, "w.call").is_empty());
     let position = |number: &str| service.accepted.lock().iter().position(|it| it == number);
     assert!(position("-1") < position("-4"));
+}
+
+#[test]
+fn a_webhook_posts_no_erased_event_and_outlasts_the_topic_of_its_letters() {
+    let (folder, runtime) = (tempfile::tempdir().unwrap(), Runtime::new().unwrap());
+    let (service, port) = Service::start(&runtime);
+    let (local, file) = (LocalCluster::start(folder.path()), folder.path().join("r.toml"));
+    let rule = format!(
+        "name = 'w'\n[rules.call]\nfrom = 'jobs'\nwebhook = 'http://127.0.0.1:{port}/hook'\n\
+         secret_env = 'SECRET'\nauthorization_env = 'TOKEN'"
+    );
+    fs::write(&file, rule).unwrap();
+    local.succeed(&words("topic create jobs"), "");
+    let append = |lines: &str| local.succeed(&words("append jobs -K :"), lines);
+    let has_tried = |number: u64| service.calls.lock().iter().any(|it| it.2["data"][1] == number);
+    let secret = format!("whsec_{}", BASE64.encode(SECRET));
+    let variables = [("SECRET", secret.as_str()), ("TOKEN", "Bearer t")];
+
+    service.is_down.store(true, Ordering::Relaxed);
+    append("eve:[200,1]\neve:[200,2]\n");
+    let _runner = local.background(&["run", file.to_str().unwrap()], &variables);
+    until(|| has_tried(1));
+    local.succeed(&words("erase jobs --key eve --yes"), "");
+    append("eve:[200,3]\n");
+    until(|| has_tried(3));
+    service.is_down.store(false, Ordering::Relaxed);
+    until(|| !service.accepted.lock().is_empty());
+    assert!(!has_tried(2) && service.accepted.lock()[0] == "3");
+
+    local.succeed(&words("topic rm w.call.dead-letters --yes"), "");
+    append("bob:[422,4]\n");
+    until(|| letters(&local, "w.call").len() == 1);
+
+    let noted = local.run(&words("erase w.call.dead-letters --key bob --yes"), "").stderr;
+    assert!(String::from_utf8_lossy(&noted).contains("erase the key in jobs"));
+    local.succeed(&words("topic rm jobs --yes"), "");
+    let erase = words("erase jobs --key bob --yes");
+    assert!(local.fail(&erase, "").contains("create the topic again"));
+    local.succeed(&words("topic create jobs"), "");
+    local.succeed(&erase, "");
+    assert!(letters(&local, "w.call").is_empty());
 }

@@ -73,6 +73,7 @@ pub(crate) fn origins<'a>(metadata: &'a MetadataState, topic: &str) -> BTreeSet<
 /// Says where an erasure that has reached these `holders` may leave copies.
 pub(super) fn unreached(
     metadata: &MetadataState,
+    erased: &TopicName,
     holders: &BTreeSet<&TopicName>,
     is_visible: impl Fn(&TopicName) -> bool,
 ) -> Vec<String> {
@@ -82,6 +83,13 @@ pub(super) fn unreached(
         let is_reached = |origin: &&str| holders.iter().any(|holder| holder.as_str() == *origin);
         if let Some(origin) = record.config.origins().find(is_reached) {
             found.insert(format!("topic {name} has copies of the copies in {origin}"));
+        }
+        if name == erased && record.config.origins().next().is_some() {
+            let origins = Vec::from_iter(record.config.origins()).join(", ");
+            found.insert(format!(
+                "topic {name} has copies under other keys than their events'; to reach those, \
+                 erase the key in {origins}"
+            ));
         }
         if record.config.origins().next().is_none() && is_own(metadata, name) {
             found.insert(format!("topic {name} may have copies, but lacks {COPIES_OF}"));

@@ -117,7 +117,7 @@ impl Eraser<'_> {
         let mut erasure = v1::Erasure {
             relatives: own[1..].iter().map(|(_, erase)| erase.topic.to_string()).collect(),
             copies: shown.map(ToString::to_string).collect(),
-            unreached: copies::unreached(&metadata, &holders, is_visible),
+            unreached: copies::unreached(&metadata, topic, &holders, is_visible),
             other_ids: all[1..].iter().map(|(id, _)| *id).collect(),
             ..survey.describe_erasure(&metadata, id, erasure)
         };
