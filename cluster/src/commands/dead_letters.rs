@@ -55,7 +55,7 @@ async fn letters(client: &Client, group: &str) -> anyhow::Result<Vec<DeadLetter>
             if error.code() == Code::Server(ErrorCode::UnknownTopic) =>
         {
             bail!(
-                "group {group} has no topic of dead letters; `quipu dead-letters ls` lists the groups"
+                "group {group} has no dead letters' topic; `quipu dead-letters ls` lists the groups"
             )
         }
         Err(DeadLetterError::Read(error)) => return Err(error.into()),
