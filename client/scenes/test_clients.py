@@ -204,10 +204,11 @@ def test_an_event_is_committed_with_its_results(cluster, connect):
     commit = {"offsets": [{"topic": source, "partition": 0, "offset": 5}]}
     repeat = {"parts": [{"topic": copies, "events": [4]}], "group": source, "commit": commit}
     assert cluster.send("POST", "append", repeat).json()["code"] == "OFFSET_REGRESSION"
-    commit["offsets"][0]["offset"] = 6
-    problem = cluster.send("POST", "append", repeat).json()
-    assert problem["code"] == "OFFSET_BEYOND_END"
-    assert problem["code"] not in problem["detail"]
+    commit["offsets"][0]["offset"] = 60
+    for path, body in [("append", repeat), (f"groups/{source}/commit", commit)]:
+        problem = cluster.send("POST", path, body).json()
+        assert problem["code"] == "OFFSET_BEYOND_END"
+        assert problem["code"] not in problem["detail"]
     assert data(client.read(copies)) == [0, 1, 2, 3, 4]
 
 
