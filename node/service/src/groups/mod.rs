@@ -216,10 +216,7 @@ pub async fn fetch_stable_offsets(
         let cluster_node = ctx.cluster_node()?;
         let FetchOffsets { group, partitions } = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
-        // Recreated topics are read BEFORE the offsets: their old offsets may be purged at any
-        // moment.
         let coordinator = coordinator_of(&cluster_node, &group)?;
-        let recreated_topics = cluster_node.recreated_topics(coordinator);
         let named = partitions.iter().flatten();
         let named = BTreeSet::from_iter(
             named.flat_map(|(topic, numbers)| numbers.iter().map(move |number| (topic, *number))),
@@ -227,24 +224,40 @@ pub async fn fetch_stable_offsets(
         let is_wanted =
             |key: &(TopicName, u32)| partitions.is_none() || named.contains(&(&key.0, key.1));
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let read = |table: &GroupTable| offsets_of(table, &group, partitions.as_deref());
-        let read = cluster_node.read_stable_offsets(
-            (coordinator, &group),
-            is_wanted,
-            (awaits_undecided, deadline),
-            read,
-        );
-        let (offsets, mut unstable) = read
-            .boxed()
-            .await
-            .map_err(|failure| group_error(&cluster_node, &group, failure, deadline))?;
-        let mut offsets = offsets.unwrap_or_default();
-        let is_visible = ctx.visibility_filter()?;
-        offsets.retain(|offset| {
-            !recreated_topics.contains(&offset.topic) && is_visible(access::topic(&offset.topic))
-        });
-        unstable.retain(|(topic, _)| is_visible(access::topic(topic)));
-        Ok((offsets, unstable))
+        let mut has_refreshed = false;
+        loop {
+            // Recreated topics are read BEFORE the offsets: their old offsets may be purged at any
+            // moment.
+            let metadata = cluster_node.metadata();
+            let recreated_topics = cluster_node.recreated_topics(coordinator);
+            let read = |table: &GroupTable| offsets_of(table, &group, partitions.as_deref());
+            let read = cluster_node.read_stable_offsets(
+                (coordinator, &group),
+                &is_wanted,
+                (awaits_undecided, deadline),
+                read,
+            );
+            let (offsets, mut unstable) = read
+                .boxed()
+                .await
+                .map_err(|failure| group_error(&cluster_node, &group, failure, deadline))?;
+            let mut offsets = offsets.unwrap_or_default();
+            let is_deleted = |offset: &Committed| metadata.any_topic(&offset.topic).is_none();
+            // The caller may know a new topic of that name, which this node has yet to see.
+            if !has_refreshed && offsets.iter().any(is_deleted) {
+                route::fresh_metadata(&cluster_node, deadline).await?;
+                has_refreshed = true;
+                continue;
+            }
+            let is_visible = ctx.visibility_filter()?;
+            offsets.retain(|offset| {
+                !is_deleted(offset)
+                    && !recreated_topics.contains(&offset.topic)
+                    && is_visible(access::topic(&offset.topic))
+            });
+            unstable.retain(|(topic, _)| is_visible(access::topic(topic)));
+            return Ok((offsets, unstable));
+        }
     };
     ctx.unless_stopped(fetched).await
 }
