@@ -8,6 +8,7 @@ use node_service::transactions::prepare_here;
 use quipu_proto::peer::v1::PrepareRequest;
 use quipu_proto::peer::v1::prepare_request::Share;
 use quipu_proto::v1::admin_client::AdminClient;
+use quipu_proto::v1::groups_client::GroupsClient;
 use quipu_proto::v1::{ErrorCode, Outcome};
 
 use super::*;
@@ -32,6 +33,14 @@ async fn start_all(root: &Path, stopped: Vec<(u64, u16)>) -> Vec<TestNode> {
         nodes.push(start(label, port, &root.join(label.to_string()), &[]).await);
     }
     nodes
+}
+
+async fn fetched_offsets(node: &TestNode, group: &GroupName) -> Vec<v1::GroupOffset> {
+    let groups = GroupsClient::connect(format!("http://{}", node.address)).await;
+    let groups = groups.expect("it listens");
+    let request = v1::FetchOffsetsRequest { group: group.to_string(), partitions: Vec::new() };
+    let fetch = async || groups.clone().fetch_offsets(request.clone()).await.ok();
+    until("the offsets", fetch).await.into_inner().offsets
 }
 
 fn holders(node: &TestNode, group: GroupId) -> Vec<NodeUuid> {
@@ -67,6 +76,8 @@ async fn a_recreated_topic_does_not_inherit_committed_offsets() {
         let delete = MetadataCommand::DeleteTopic { name: topic("t"), id };
         let outcome = nodes[0].cluster_node().propose(delete, deadline_in(10)).await;
         assert_eq!(outcome, Ok(MetadataOutcome::TopicDeleted), "round {round}");
+        // The coordinator may not have deleted them yet.
+        assert_eq!(fetched_offsets(&nodes[0], &group).await, [], "round {round}");
         create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
         until("the offset to be forgotten", async || {
             nodes.iter().all(|node| committed(node) == Some(None)).then_some(())
