@@ -38,8 +38,8 @@ readonly SUITES=(
 readonly SUITE_NAMES=("${SUITES[@]%% *}" sql)
 
 # The suite `sql` compiles DataFusion, so it has a rule of its own: see sql_if_due.
-readonly SQL_PATHS='^(sql|client/src|proto|lib/(cel|event|tls))/|sql(_server)?\.(md|rs|sh)$'
-readonly SQL_SECONDS_COLD=1200 SQL_SECONDS_WARM=360
+readonly SQL_PATHS='^(sql|client/src|proto|lib/(cel|event|tls))/|sql(_server)?\.(md|py|rs|sh)$'
+readonly SQL_SECONDS_COLD=1290 SQL_SECONDS_WARM=450
 
 # The suites that a change selects get this many seconds, less those of the suite in rotation.
 readonly SUITE_SECONDS_MAX=420
@@ -122,6 +122,7 @@ suite_fuzz() {
 suite_sql() {
   bash scripts/sql.sh --lint
   env SEED="$SEED" QUIPU_BIN="$BIN" bash scripts/sql.sh
+  QUIPU_SQL=$PWD/target/sql/debug/quipu-sql scenes test_everything.py
 }
 
 suite_rustdoc() {

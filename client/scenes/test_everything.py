@@ -14,7 +14,8 @@ pytestmark = pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
 def test_all_features_on_the_same_topics_obey_the_model(tmp_path):
     seed = int(os.environ.get("QUIPU_SEED") or random.randrange(10**6))
     print(f"the same choices: QUIPU_SEED={seed} make test-http ARGS=test_everything.py")
-    with Cluster(tmp_path) as cluster:
+    has_sql = "QUIPU_SQL" in os.environ
+    with Cluster(tmp_path, *["--sql"] * has_sql) as cluster:
         history = everything.run(cluster, seed, seconds=60)
         history.save(tmp_path / "model.json")
         print(cluster.run(BIN / "quipu-sim", "judge", tmp_path / "model.json"))
@@ -23,6 +24,7 @@ def test_all_features_on_the_same_topics_obey_the_model(tmp_path):
     assert {it["features"][0] for it in records} >= {"Append", "Atomic", "KafkaTransaction"}
     paths = {it["path"] for it in history.model["reads"] if it["records"]}
     assert paths >= {"Fetch", "Filter", "KafkaCommitted", "KafkaUncommitted"}
+    assert has_sql == any(it["records"] and "is_sql" in it for it in history.model["reads"])
 
     # The model must object if a read has its records at other offsets.
     for read in [it for it in history.model["reads"] if it["path"] == "Fetch"][::2]:

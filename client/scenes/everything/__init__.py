@@ -3,6 +3,7 @@
 The clients only take notes, in `history`. The simulator's reference model judges them afterwards.
 
 - `calls`: what a client of the HTTP API writes and reads; `kafka`: the same for librdkafka.
+- `sql`: the reads of `quipu-sql`.
 - `steps`: the operator and the handlers.
 """
 
@@ -17,11 +18,12 @@ from drivers import Asyncio, Blocking, TypeScript
 from .calls import Calls, Http
 from .history import History
 from .kafka import Kafka
+from .sql import Sql
 from .steps import Operator
 
 
-def run(cluster, seed, seconds, more_readers=()):
-    """Returns the history. Each of `more_readers` makes an object with `read_all(topic)`."""
+def run(cluster, seed, seconds):
+    """Returns the history."""
     history, stop = History(), threading.Event()
     rng = random.Random(seed)
     with (
@@ -32,7 +34,8 @@ def run(cluster, seed, seconds, more_readers=()):
     ):
         clients = blocking, asyncio, typescript, Http(cluster)
         writers = [*(Calls(history, random.Random(rng.random()), it) for it in clients), kafka]
-        users = [*writers, *(reader(history) for reader in more_readers)]
+        has_sql = "--sql" in cluster.flags
+        users = [*writers, Sql(history, random.Random(seed), cluster)] if has_sql else writers
         operator = Operator(history, rng, cluster)
 
         def work(user):
