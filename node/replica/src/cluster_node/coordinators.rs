@@ -27,8 +27,8 @@ use tokio::time::Instant;
 
 pub use self::classic::LeaderClassicGroup;
 pub use self::kafka::{KafkaHeartbeatRequest, LeaderConsumerGroup};
+use self::recreated::Commits;
 pub(super) use self::recreated::Recreated;
-use self::recreated::commits_of;
 pub use self::sessions::{Assignment, GroupSessions};
 use super::{ClusterNode, Replica};
 use crate::tables::Shared;
@@ -130,33 +130,40 @@ impl ClusterNode {
             .iter()
             .filter_map(|replica| Some((replica.local_replica().group, replica.groups()?.clone())))
             .collect();
-        let newest = |topic: &TopicName| {
-            let newest = |(coordinator, table): &(GroupId, Arc<Shared<GroupTable>>)| {
-                Some((*coordinator, commits_of(&table.read(), topic).max()?))
+        let commits = |topic: &TopicName| {
+            let of_table = |(coordinator, table): &(GroupId, Arc<Shared<GroupTable>>)| {
+                Commits::of(*coordinator, &table.read(), topic)
             };
-            tables.iter().filter_map(newest).collect()
+            tables.iter().filter_map(of_table).collect()
         };
-        self.recreated.lock().note(metadata, newest);
+        self.recreated.lock().note(metadata, commits);
     }
 
     /// Recreated topics for which this coordinator replica still holds the old topic's offsets.
     pub(super) fn recreated_in(&self, replica: &Replica) -> Vec<TopicName> {
         let Some(table) = replica.groups() else { return Vec::new() };
+        let coordinator = replica.local_replica().group;
+        let metadata = self.metadata();
         let mut recreated = self.recreated.lock();
-        recreated.stale_in(replica.local_replica().group, &table.read())
+        let table = table.read();
+        recreated.note_table(&metadata, coordinator, &table);
+        recreated.stale_in(coordinator, &table)
     }
 
     /// Recreated topics whose old offsets this coordinator has yet to delete. Consumers must not
     /// resume from those offsets meanwhile.
     pub fn recreated_topics(&self, coordinator: GroupId) -> Vec<TopicName> {
         let Some(replica) = self.registry.replica(coordinator) else { return Vec::new() };
+        self.track_changed_topics();
+        self.recreated_in(&replica)
+    }
+
+    /// Tracking visits every topic, so this skips it if the metadata is unchanged.
+    fn track_changed_topics(&self) {
         let metadata = self.metadata();
-        // Tracking visits every topic, and one request can name many groups, so skip it if the
-        // metadata is unchanged.
         if !self.recreated.lock().is_up_to_date(&metadata) {
             self.track_recreated(&metadata);
         }
-        self.recreated_in(&replica)
     }
 
     /// On a coordinator's leader, deletes the offsets of deleted topics, so that a new topic of the

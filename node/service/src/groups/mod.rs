@@ -224,11 +224,9 @@ pub async fn fetch_stable_offsets(
         let is_wanted =
             |key: &(TopicName, u32)| partitions.is_none() || named.contains(&(&key.0, key.1));
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let mut has_refreshed = false;
+        // The caller may know a new topic of an old name, which this node has yet to see.
+        let metadata = route::fresh_metadata(&cluster_node, deadline).await?;
         loop {
-            // Recreated topics are read BEFORE the offsets: their old offsets may be purged at any
-            // moment.
-            let metadata = cluster_node.metadata();
             let recreated_topics = cluster_node.recreated_topics(coordinator);
             let read = |table: &GroupTable| offsets_of(table, &group, partitions.as_deref());
             let read = cluster_node.read_stable_offsets(
@@ -241,17 +239,14 @@ pub async fn fetch_stable_offsets(
                 .boxed()
                 .await
                 .map_err(|failure| group_error(&cluster_node, &group, failure, deadline))?;
-            let mut offsets = offsets.unwrap_or_default();
-            let is_deleted = |offset: &Committed| metadata.any_topic(&offset.topic).is_none();
-            // The caller may know a new topic of that name, which this node has yet to see.
-            if !has_refreshed && offsets.iter().any(is_deleted) {
-                route::fresh_metadata(&cluster_node, deadline).await?;
-                has_refreshed = true;
+            // Old offsets may have been deleted just before the read, or just after it.
+            if cluster_node.recreated_topics(coordinator) != recreated_topics {
                 continue;
             }
+            let mut offsets = offsets.unwrap_or_default();
             let is_visible = ctx.visibility_filter()?;
             offsets.retain(|offset| {
-                !is_deleted(offset)
+                metadata.any_topic(&offset.topic).is_some()
                     && !recreated_topics.contains(&offset.topic)
                     && is_visible(access::topic(&offset.topic))
             });
@@ -291,8 +286,12 @@ pub async fn describe(
             None => Vec::new(),
         };
         let is_visible = ctx.visibility_filter()?;
-        offsets.retain(|offset| is_visible(access::topic(&offset.topic)));
-        lags.retain(|lag| is_visible(access::topic(&lag.topic)));
+        let recreated_topics = cluster_node.recreated_topics(coordinator);
+        let is_shown = |topic: &TopicName| {
+            is_visible(access::topic(topic)) && !recreated_topics.contains(topic)
+        };
+        offsets.retain(|offset| is_shown(&offset.topic));
+        lags.retain(|lag| is_shown(&lag.topic));
         let consumer_group = consumer_group
             .filter(|group| topics_of(group).all(|topic| is_visible(access::topic(topic))));
         let classic = classic.filter(|group| {

@@ -4,7 +4,8 @@
 //! Committed offsets refer to a topic by name, so the table alone cannot show a quick recreation.
 //! Each node therefore remembers the topic ids that it has seen. When an id changes, the offsets
 //! committed until then are stale until they are deleted from the table. Every replica tracks this,
-//! since any of them may become the leader; a node that was down misses the change.
+//! since any of them may become the leader. A node that was down learns of the change from the
+//! table, which has the old id until the leader has deleted the offsets.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +24,9 @@ pub(in crate::cluster_node) struct Recreated {
     ids: BTreeMap<TopicName, Seen>,
     /// The metadata position that `ids` reflects.
     noted: Option<RaftPosition>,
+    /// What each table was last compared at: the index of the metadata, that of the table's topics,
+    /// and their count.
+    compared: BTreeMap<GroupId, (u64, u64, usize)>,
     /// The time of the newest commit to the deleted topic, by coordinator and topic name.
     stale: BTreeMap<(GroupId, TopicName), EntryTime>,
 }
@@ -36,13 +40,29 @@ struct Seen {
     is_cleared: bool,
 }
 
+/// The offsets that a coordinator has of a topic.
+pub(super) struct Commits {
+    coordinator: GroupId,
+    newest: EntryTime,
+    /// The id under which the table knows the topic.
+    topic_id: Option<TopicId>,
+}
+
+impl Commits {
+    pub(super) fn of(coordinator: GroupId, table: &GroupTable, topic: &TopicName) -> Option<Self> {
+        let newest = commits_of(table, topic).max()?;
+        let topic_id = table.topics().get(topic).map(|fact| fact.id);
+        Some(Commits { coordinator, newest, topic_id })
+    }
+}
+
 impl Recreated {
-    /// Records the current topic ids. `newest` returns each coordinator that has offsets of a
-    /// topic, with the time of its newest commit.
+    /// Records the current topic ids. `commits` returns the offsets that coordinators have of a
+    /// topic.
     pub(super) fn note(
         &mut self,
         metadata: &MetadataState,
-        newest: impl Fn(&TopicName) -> Vec<(GroupId, EntryTime)>,
+        commits: impl Fn(&TopicName) -> Vec<Commits>,
     ) {
         self.noted = metadata.applied();
         let index = self.noted.map_or(0, |noted| noted.index);
@@ -55,18 +75,41 @@ impl Recreated {
                 continue;
             }
             let Some(before) = before.filter(|before| before.id != topic.id) else { continue };
-            for (coordinator, time) in newest(name) {
+            for Commits { coordinator, newest, topic_id } in commits(name) {
                 // This node may be so late that the new topic has commits already.
-                let time = if before.is_cleared { time.min(topic.created_at) } else { time };
-                self.stale.insert((coordinator, name.clone()), time);
+                let is_cleared = before.is_cleared || topic_id == Some(topic.id);
+                let until = if is_cleared { newest.min(topic.created_at) } else { newest };
+                self.stale.insert((coordinator, name.clone()), until);
             }
         }
         // Remember a deleted topic while it has offsets that its successor could inherit.
         self.ids.retain(|name, seen| {
-            let is_unused = metadata.any_topic(name).is_none() && newest(name).is_empty();
+            let is_unused = metadata.any_topic(name).is_none() && commits(name).is_empty();
             seen.is_cleared |= is_unused;
             !is_unused || index <= seen.index + DELETED_KEPT_ENTRIES
         });
+    }
+
+    /// Records the topics that a coordinator's table still knows under an earlier id.
+    pub(super) fn note_table(
+        &mut self,
+        metadata: &MetadataState,
+        coordinator: GroupId,
+        table: &GroupTable,
+    ) {
+        let index = metadata.applied().map_or(0, |applied| applied.index);
+        let compared = (index, table.metadata_index(), table.topics().len());
+        let is_unchanged = self.compared.insert(coordinator, compared) == Some(compared);
+        // Older metadata would have the earlier id, and the table the later one.
+        if is_unchanged || index < table.metadata_index() {
+            return;
+        }
+        for (name, fact) in table.topics() {
+            let Some(topic) = metadata.topics().get(name) else { continue };
+            if topic.id != fact.id && topic.lineage.ancestors.is_empty() {
+                self.stale.entry((coordinator, name.clone())).or_insert(topic.created_at);
+            }
+        }
     }
 
     pub(super) fn is_up_to_date(&self, metadata: &MetadataState) -> bool {
@@ -91,7 +134,7 @@ impl Recreated {
 }
 
 /// When each offset of a topic was committed, or added to a transaction that is still open.
-pub(super) fn commits_of<'a>(
+fn commits_of<'a>(
     table: &'a GroupTable,
     topic: &'a TopicName,
 ) -> impl Iterator<Item = EntryTime> + 'a {
@@ -110,6 +153,7 @@ mod tests {
     use node_core::transactions::{Session, Transaction};
     use uuid::Uuid;
 
+    use super::super::sessions::topic_update;
     use super::*;
 
     const COORDINATOR: GroupId = GroupId(2);
@@ -183,10 +227,46 @@ mod tests {
     }
 
     fn note(recreated: &mut Recreated, metadata: &MetadataState, table: &GroupTable) {
-        recreated.note(metadata, |topic| {
-            let newest = commits_of(table, topic).max();
-            newest.into_iter().map(|newest| (COORDINATOR, newest)).collect()
-        });
+        recreated.note(metadata, |topic| Vec::from_iter(Commits::of(COORDINATOR, table, topic)));
+        recreated.note_table(metadata, COORDINATOR, table);
+    }
+
+    fn read_topics(table: &mut GroupTable, metadata: &MetadataState) {
+        let topic_update = topic_update(metadata, [&name()]);
+        change(table, &GroupCommand::TopicsRead { topic_update, time: EntryTime::default() });
+    }
+
+    #[test]
+    fn a_node_that_was_down_learns_from_the_table_that_offsets_are_stale() {
+        let (mut metadata, mut table) = (cluster(), GroupTable::default());
+        make(&mut metadata, 1);
+        commit(&mut table, CREATED_MS - 1);
+        read_topics(&mut table, &metadata);
+        delete(&mut metadata, 1);
+        make(&mut metadata, 2);
+
+        let mut started = Recreated::default();
+        note(&mut started, &metadata, &table);
+        assert_eq!(started.stale_in(COORDINATOR, &table), [name()]);
+        read_topics(&mut table, &metadata);
+        assert_eq!(started.stale_in(COORDINATOR, &table), [name()], "until they are deleted");
+    }
+
+    #[test]
+    fn a_node_that_lags_keeps_the_offsets_of_the_new_topic() {
+        let (mut metadata, mut table) = (cluster(), GroupTable::default());
+        let mut recreated = Recreated::default();
+        make(&mut metadata, 1);
+        let earlier = metadata.clone();
+        delete(&mut metadata, 1);
+        make(&mut metadata, 2);
+        commit(&mut table, CREATED_MS + 1);
+        read_topics(&mut table, &metadata);
+
+        for known in [&earlier, &metadata] {
+            note(&mut recreated, known, &table);
+            assert_eq!(recreated.stale_in(COORDINATOR, &table), []);
+        }
     }
 
     #[test]

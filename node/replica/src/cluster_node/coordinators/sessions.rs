@@ -199,6 +199,8 @@ impl ClusterNode {
                 (Some(joined), GroupOutcome::HeartbeatAccepted { generation })
             }
             HeartbeatDecision::Changes(command) => {
+                // BEFORE the command tells the table the id of a recreated topic.
+                self.track_changed_topics();
                 let outcome = self.execute_on(group, *command, deadline).await?;
                 (joined_in(&replica, group, member), outcome)
             }
@@ -382,6 +384,8 @@ impl ClusterNode {
         });
         let update =
             read(replica, |table| self.due_topic_update(coordinator, term, table)).flatten();
+        // The table keeps a recreated topic's old id until the old offsets are deleted.
+        let update = update.filter(|_| self.recreated_topics(coordinator).is_empty());
         let keeps_offsets = self.metadata().level() >= FeatureLevel::TOPICS_GROW;
         let update = update.map(|update| {
             if keeps_offsets {
