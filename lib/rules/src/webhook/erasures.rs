@@ -1,7 +1,8 @@
 //! Keeps a webhook from posting events that were erased after it fetched them.
 //!
 //! A key's digest does not tell its erased events from its later ones. So the member ends at the
-//! first event of an erased key, and the next member fetches what is left.
+//! first event of an erased key, and the next member fetches what is left. A member that must end
+//! for this reason is *stale*.
 
 use std::time::Duration;
 

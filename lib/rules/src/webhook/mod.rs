@@ -3,7 +3,7 @@
 
 mod erasures;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -46,7 +46,12 @@ pub(crate) struct Caller {
     /// Each signs every call.
     keys: Vec<hmac::Key>,
     gate: Mutex<Gate>,
+    attempts: Mutex<Attempts>,
 }
+
+/// The failed attempts, by event. A member's own count ends with it, as after each erasure.
+#[derive(Default)]
+struct Attempts(BTreeMap<u128, u32>);
 
 /// The rate limit and the circuit breaker.
 struct Gate {
@@ -98,6 +103,7 @@ impl Caller {
             http: http.build().map_err(text)?,
             keys,
             gate: Mutex::new(Gate::new(Instant::now())),
+            attempts: Mutex::default(),
         })
     }
 
@@ -199,17 +205,21 @@ impl Caller {
         if is_test && !is_open {
             (context.options.report)(&format!("rule {}: the service answers again", rule.name));
         }
-        let Err(failure) = called else { return Ok(()) };
+        let Err(failure) = called else {
+            self.attempts.lock().forget(id);
+            return Ok(());
+        };
         let state = if is_open { "; only one call at a time tests it now" } else { "" };
         context.warn(rule, &format!("{}: {}{state}", rule.output.to, failure.message));
-        Err(match failure {
-            // A service that is down for all events uses up no event's attempts.
-            Failure { .. } if is_open && failure.is_outage() => {
-                HandlerError::postponed(PAUSE_FIRST)
-            }
-            Failure { .. } if failure.is_refusal() => HandlerError::permanent(failure.message),
-            Failure { message, .. } => message.into(),
-        })
+        // A service that is down for all events uses up no event's attempts.
+        if is_open && failure.is_outage() {
+            return Err(HandlerError::postponed(PAUSE_FIRST));
+        }
+        let attempts_max = if failure.is_refusal() { 1 } else { webhook.handler.attempts };
+        if self.attempts.lock().fail(id, attempts_max) {
+            return Err(HandlerError::permanent(failure.message));
+        }
+        Err(failure.message.into())
     }
 
     async fn call(
@@ -247,6 +257,25 @@ impl Caller {
         let (message, is_unavailable) =
             (message.trim().into(), matches!(status.as_u16(), 429 | 503));
         Err(Failure { message, status: Some(status), retry_after, is_unavailable })
+    }
+}
+
+impl Attempts {
+    /// Counts a failed attempt, and returns whether it was the event's last.
+    fn fail(&mut self, id: u128, attempts_max: u32) -> bool {
+        let count = self.0.remove(&id).unwrap_or(0) + 1;
+        if count >= attempts_max {
+            return true;
+        }
+        if self.0.len() >= FAILED_REMEMBERED_MAX {
+            self.0.pop_first();
+        }
+        self.0.insert(id, count);
+        false
+    }
+
+    fn forget(&mut self, id: u128) {
+        self.0.remove(&id);
     }
 }
 
@@ -409,6 +438,14 @@ mod tests {
     fn failure(retry_after: Option<Duration>) -> Failure {
         let status = Some(StatusCode::GATEWAY_TIMEOUT);
         Failure { message: String::new(), status, retry_after, is_unavailable: false }
+    }
+
+    #[test]
+    fn attempts_are_counted_for_each_event_until_it_is_delivered_or_a_dead_letter() {
+        let mut attempts = Attempts::default();
+        assert_eq!([1, 2, 1, 1].map(|id| attempts.fail(id, 3)), [false, false, false, true]);
+        attempts.forget(2);
+        assert_eq!([1, 2, 1, 2].map(|id| attempts.fail(id, 3)), [false; 4]);
     }
 
     #[test]
