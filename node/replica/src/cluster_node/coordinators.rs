@@ -154,16 +154,13 @@ impl ClusterNode {
     /// resume from those offsets meanwhile.
     pub fn recreated_topics(&self, coordinator: GroupId) -> Vec<TopicName> {
         let Some(replica) = self.registry.replica(coordinator) else { return Vec::new() };
-        self.track_changed_topics();
-        self.recreated_in(&replica)
-    }
-
-    /// Tracking visits every topic, so this skips it if the metadata is unchanged.
-    fn track_changed_topics(&self) {
         let metadata = self.metadata();
+        // Tracking visits every topic, and one request can name many groups, so skip it if the
+        // metadata is unchanged.
         if !self.recreated.lock().is_up_to_date(&metadata) {
             self.track_recreated(&metadata);
         }
+        self.recreated_in(&replica)
     }
 
     /// On a coordinator's leader, deletes the offsets of deleted topics, so that a new topic of the

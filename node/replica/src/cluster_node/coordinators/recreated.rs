@@ -64,8 +64,12 @@ impl Recreated {
         metadata: &MetadataState,
         commits: impl Fn(&TopicName) -> Vec<Commits>,
     ) {
+        let index = metadata.applied().map_or(0, |applied| applied.index);
+        // A caller may have kept its copy across an await. The earlier ids would look new.
+        if self.noted.is_some_and(|noted| noted.index > index) {
+            return;
+        }
         self.noted = metadata.applied();
-        let index = self.noted.map_or(0, |noted| noted.index);
         for (name, topic) in metadata.all_topics() {
             let seen = Seen { id: topic.id, index, is_cleared: false };
             let before = self.ids.insert(name.clone(), seen);
@@ -106,8 +110,13 @@ impl Recreated {
         }
         for (name, fact) in table.topics() {
             let Some(topic) = metadata.topics().get(name) else { continue };
-            if topic.id != fact.id && topic.lineage.ancestors.is_empty() {
-                self.stale.entry((coordinator, name.clone())).or_insert(topic.created_at);
+            if topic.id == fact.id || !topic.lineage.ancestors.is_empty() {
+                continue;
+            }
+            // The clock of the creating node may be ahead of the new topic's first commits.
+            if let Some(newest) = commits_of(table, name).max() {
+                let until = newest.min(topic.created_at);
+                self.stale.entry((coordinator, name.clone())).or_insert(until);
             }
         }
     }
@@ -240,7 +249,7 @@ mod tests {
     fn a_node_that_was_down_learns_from_the_table_that_offsets_are_stale() {
         let (mut metadata, mut table) = (cluster(), GroupTable::default());
         make(&mut metadata, 1);
-        commit(&mut table, CREATED_MS - 1);
+        commit(&mut table, CREATED_MS - 2);
         read_topics(&mut table, &metadata);
         delete(&mut metadata, 1);
         make(&mut metadata, 2);
@@ -250,6 +259,10 @@ mod tests {
         assert_eq!(started.stale_in(COORDINATOR, &table), [name()]);
         read_topics(&mut table, &metadata);
         assert_eq!(started.stale_in(COORDINATOR, &table), [name()], "until they are deleted");
+
+        change(&mut table, &GroupCommand::ForgetTopic { topic: name() });
+        commit(&mut table, CREATED_MS - 1);
+        assert_eq!(started.stale_in(COORDINATOR, &table), [], "the coordinator's clock is behind");
     }
 
     #[test]
@@ -263,7 +276,7 @@ mod tests {
         commit(&mut table, CREATED_MS + 1);
         read_topics(&mut table, &metadata);
 
-        for known in [&earlier, &metadata] {
+        for known in [&earlier, &metadata, &earlier, &metadata] {
             note(&mut recreated, known, &table);
             assert_eq!(recreated.stale_in(COORDINATOR, &table), []);
         }

@@ -199,8 +199,8 @@ impl ClusterNode {
                 (Some(joined), GroupOutcome::HeartbeatAccepted { generation })
             }
             HeartbeatDecision::Changes(command) => {
-                // BEFORE the command tells the table the id of a recreated topic.
-                self.track_changed_topics();
+                // Marks stale offsets BEFORE the command gives the table their topic's new id.
+                self.recreated_topics(replica.local_replica().group);
                 let outcome = self.execute_on(group, *command, deadline).await?;
                 (joined_in(&replica, group, member), outcome)
             }
