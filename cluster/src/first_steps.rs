@@ -1,9 +1,9 @@
 //! Suggested commands for new users, shown after a bare `quipu`, the demo, and the first
 //! `cluster up`. Each command works at the moment it is shown.
 
-use crate::args::GlobalArgs;
-use crate::local::layout::{ClusterDir, DIR_DEFAULT};
-use crate::local::ports;
+use quipu_command::args::GlobalArgs;
+use quipu_command::local::layout::{ClusterDir, DIR_DEFAULT};
+use quipu_command::local::ports;
 
 /// Five commands that show what Quipu is.
 pub(crate) const COMMANDS: &str = "  \
@@ -72,7 +72,8 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::args::{Cli, OutputForm};
+    use crate::args::Cli;
+    use quipu_command::args::OutputForm;
 
     #[test]
     fn the_commands_are_taken_as_they_are_shown() {

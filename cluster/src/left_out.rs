@@ -5,10 +5,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use quipu_cel::Outcome;
 use quipu_client::{Client, ConsumedRecord};
+use quipu_command::output::note;
+use quipu_command::output::table::grouped;
 use quipu_query::summary::{cell, position};
-
-use crate::output::note;
-use crate::output::table::grouped;
 
 /// Names the first unreadable event at once, since a command may run for ever, and prints the
 /// totals when it is dropped.

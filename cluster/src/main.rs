@@ -1,31 +1,25 @@
 //! The `quipu` command: local clusters, topics, append, read, groups, benchmarks and the demo.
 //!
-//! `args` defines the command line, and `commands` implements it. `local` manages node processes on
-//! this machine, `output` formats results, `demo` and `bench` are the commands of those names, and
-//! `first_steps` has hints for new users. All access to a cluster goes through the client library,
-//! as in any application.
+//! `args` defines the command line, and `commands` implements it. `input` and `output` read and
+//! print records, `demo` is the command of that name, and `first_steps` has hints for new users.
+//! `quipu bench` and `quipu plan` are in `cluster/bench`, and what all commands share is in
+//! `cluster/command`. All access to a cluster goes through the client library, as in any
+//! application.
 
 mod args;
-mod bench;
 mod commands;
 mod deliveries;
 mod demo;
-mod failure;
 mod first_steps;
 mod input;
-mod interrupts;
-mod latency;
 mod left_out;
-mod local;
-mod login;
 mod output;
-mod plan;
-mod reconfigure;
 mod upgrade;
 
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use quipu_command::failure;
 
 /// See docs/adr/0009-allocator.md.
 #[global_allocator]

@@ -1,6 +1,6 @@
 //! Runs `quipud` as a child process of a test. No process outlives its test.
 //!
-//! The nodes of `quipu cluster up` must outlive that command; see `cluster/src/local/processes.rs`.
+//! The nodes of `quipu cluster up` must outlive that command; see `local/processes.rs`.
 
 use std::ffi::OsStr;
 use std::fs::{self, File};

@@ -4,37 +4,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use serde::{Deserialize, Serialize};
-
-use super::values;
-
-const HEADING: &str = "Login options";
-
-/// How a command logs in. A context stores the same.
-#[derive(Debug, Clone, Default, Args, Serialize, Deserialize)]
-pub(crate) struct LoginArgs {
-    /// Use TLS, and trust the authorities in this PEM file [default: those of the local cluster,
-    /// or for a login those of the system]
-    #[arg(long, global = true, env = "QUIPU_TLS_AUTHORITY", hide_env_values = true)]
-    #[arg(value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
-    pub(crate) tls_authority: Option<PathBuf>,
-    /// Log in by this certificate
-    #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
-    pub(crate) tls_certificate: Option<PathBuf>,
-    /// Its key [default: the same path, ending in .key]
-    #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
-    pub(crate) tls_key: Option<PathBuf>,
-    /// Log in by this user's password, from --password-file, $QUIPU_PASSWORD or a prompt
-    #[arg(long, global = true, env = "QUIPU_USER", hide_env_values = true)]
-    #[arg(value_name = "NAME", help_heading = HEADING, hide_short_help = true)]
-    pub(crate) user: Option<String>,
-    /// File with that password
-    #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
-    pub(crate) password_file: Option<PathBuf>,
-    /// Log in by the token in this file [default: $QUIPU_TOKEN]
-    #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
-    pub(crate) token_file: Option<PathBuf>,
-}
+use quipu_command::args::values;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {

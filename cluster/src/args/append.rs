@@ -6,10 +6,11 @@ use std::time::Duration;
 use clap::ValueEnum;
 use jiff::tz::TimeZone;
 use quipu_batch::Header;
+use quipu_command::args::CompressionArg;
+use quipu_command::args::values;
 use quipu_event::Path;
 use quipu_query::cloudevents::is_reserved_header;
 
-use super::values;
 use crate::output::template;
 
 /// Append records from stdin or a file
@@ -229,17 +230,6 @@ impl AppendArgs {
         }
         Ok(())
     }
-}
-
-/// A batch's compression.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum CompressionArg {
-    /// Not compressed
-    None,
-    /// Fast
-    Lz4,
-    /// Small
-    Zstd,
 }
 
 #[cfg(test)]

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use quipu_command::args::values::{Setting, duration};
 use quipu_query::position::Position;
-
-use super::values::{Setting, duration};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum BackupCommand {

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-
-use super::values::Setting;
+use quipu_command::args::values::Setting;
 
 /// Largest local cluster. More nodes would only compete for the same disk.
 const NODES_MAX: i64 = 15;

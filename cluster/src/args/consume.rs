@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use quipu_client::ResetPolicy;
+use quipu_command::args::values;
 use quipu_query::position::{self, Position};
 
-use super::{OnGap, values};
+use super::OnGap;
 use crate::output::template::{self, Template};
 
 /// Read topics as a member of a consumer group

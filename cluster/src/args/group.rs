@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use clap::Subcommand;
+use quipu_command::args::values;
 use quipu_query::position::{self, Position};
-
-use super::values;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {

@@ -6,7 +6,6 @@
 mod access;
 mod append;
 mod backup;
-mod bench;
 mod cluster;
 mod consume;
 mod demo;
@@ -21,24 +20,18 @@ mod rules;
 mod topic;
 mod transaction;
 mod upgrade;
-mod values;
 
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
+use quipu_bench::{BenchCommand, PlanArgs};
+use quipu_command::args::GlobalArgs;
 
 pub(crate) use access::{
-    AclCommand, CertificateArgs, ContextCommand, LoginArgs, QuotaCommand, RuleArgs, TokenCommand,
-    UserCommand,
+    AclCommand, CertificateArgs, ContextCommand, QuotaCommand, RuleArgs, TokenCommand, UserCommand,
 };
-pub(crate) use append::{AppendArgs, CompressionArg, CsvArgs, InputArg, Quoting, TimePathArgs};
+pub(crate) use append::{AppendArgs, CsvArgs, InputArg, Quoting, TimePathArgs};
 pub(crate) use backup::{BackupCommand, RestoreArgs};
-pub(crate) use bench::{
-    AggregatesBenchArgs, AppendBenchArgs, BatchArgs, BenchCommand, ConditionalBenchArgs,
-    DiskBenchArgs, EventsBenchArgs, FailoverBenchArgs, FaultArg, GroupsBenchArgs,
-    HandlersBenchArgs, IdleBenchArgs, KeysBenchArgs, LatencyBenchArgs, OperateBenchArgs,
-    PayloadArg, ReadBenchArgs, ReadMode, TargetArgs, TimeArgs, TopicArgs, ValueArgs,
-};
 pub(crate) use cluster::{ClusterCommand, DownArgs, UpArgs};
 pub(crate) use consume::ConsumeArgs;
 pub(crate) use demo::DemoArgs;
@@ -47,13 +40,12 @@ pub(crate) use group::{CommitArgs, GroupCommand, LagArgs, SeekArgs};
 pub(crate) use integrity::{EraseArgs, ProofCommand};
 pub(crate) use node::{NodeCommand, WaitArgs};
 pub(crate) use partition::{Before, MoveArgs, PartitionCommand};
-pub(crate) use read::{DEFAULT_FORMAT, KEY_FORMAT, KeysArgs, LevelArg, OnGap, ReadArgs};
+pub(crate) use read::{DEFAULT_FORMAT, KEY_FORMAT, KeysArgs, OnGap, ReadArgs};
 pub(crate) use rebalance::{ApplyArgs, RebalanceCommand};
 pub(crate) use rules::{AfterFailureArg, DeadLettersCommand, ExecArgs, LettersArgs, RulesArgs};
 pub(crate) use topic::{CreateArgs, TopicCommand};
 pub(crate) use transaction::{AtomicArgs, TransactionCommand};
 pub(crate) use upgrade::{PaceArgs, RollbackArgs, RunArgs, UpgradeCommand};
-pub(crate) use values::Setting;
 
 use crate::first_steps;
 
@@ -77,54 +69,6 @@ fn after_help() -> String {
          line, 3 no node answered or the outcome is unknown, 130 interrupted.",
         first_steps::COMMANDS
     )
-}
-
-/// Flags that every command takes.
-#[derive(Debug, Clone, clap::Args)]
-pub(crate) struct GlobalArgs {
-    /// Addresses of some nodes of the cluster, separated by commas; the others are found through
-    /// them [default: the local cluster of --dir, or else 127.0.0.1:9400]
-    #[arg(
-        long,
-        global = true,
-        env = "QUIPU_NODES",
-        hide_env_values = true,
-        value_delimiter = ',',
-        value_name = "HOST:PORT",
-        value_parser = values::address,
-        help_heading = "Global options"
-    )]
-    pub(crate) nodes: Vec<String>,
-    /// Folder of the local cluster [default: .quipu; for `demo` a temporary one]
-    #[arg(long, global = true, value_name = "DIR", help_heading = "Global options")]
-    pub(crate) dir: Option<PathBuf>,
-    /// Output format: tables for people, JSON for scripts
-    #[arg(
-        short,
-        long,
-        global = true,
-        value_name = "FORM",
-        default_value = "table",
-        help_heading = "Global options"
-    )]
-    pub(crate) output: OutputForm,
-    /// Use the nodes and the login that `quipu context add` has stored
-    #[arg(long, global = true, env = "QUIPU_CONTEXT", hide_env_values = true)]
-    #[arg(value_name = "NAME", help_heading = "Global options")]
-    pub(crate) context: Option<String>,
-    #[command(flatten)]
-    pub(crate) login: LoginArgs,
-}
-
-/// How answers are printed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum OutputForm {
-    /// Tables, which may change
-    Table,
-    /// One JSON object per line, with stable keys
-    Json,
-    /// For `read`, `consume` and `get`: each record as the CloudEvent that was appended
-    Cloudevents,
 }
 
 #[derive(Debug, Subcommand)]
@@ -209,10 +153,10 @@ pub(crate) enum Command {
     Context(ContextCommand),
     Certificate(CertificateArgs),
     /// Measure a cluster or its disk
-    #[command(subcommand, after_long_help = crate::bench::figure::list())]
+    #[command(subcommand, after_long_help = quipu_bench::list_of_figures())]
     Bench(BenchCommand),
     /// Size a cluster for a load, from a measurement of this machine
-    Plan(crate::plan::PlanArgs),
+    Plan(PlanArgs),
     Demo(DemoArgs),
     /// Print completions for a shell
     Completions {
@@ -232,6 +176,7 @@ pub(crate) enum Command {
 mod tests {
     use clap::CommandFactory;
     use expect_test::expect_file;
+    use quipu_command::args::OutputForm;
 
     use super::*;
 

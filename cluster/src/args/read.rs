@@ -1,6 +1,7 @@
 //! Arguments of `quipu read` and `quipu keys`.
 
 use quipu_client::OutOfRange;
+use quipu_command::args::LevelArg;
 use quipu_query::position::{self, Position};
 
 use crate::output::template::{self, Template};
@@ -109,29 +110,6 @@ pub(crate) const DEFAULT_FORMAT: &str = r"%t/%p:%o %k %s\n";
 
 /// The default format of a record read with `--key`.
 pub(crate) const KEY_FORMAT: &str = r"%t/%p:%o %k@%v %s\n";
-
-/// The consistency level of a read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum LevelArg {
-    Linearizable,
-    Committed,
-    /// The replica may lag by at most this many milliseconds.
-    Bounded(u32),
-}
-
-impl std::str::FromStr for LevelArg {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<LevelArg, String> {
-        let bound = text.strip_prefix("bounded:").and_then(|ms| ms.parse().ok());
-        match (text, bound) {
-            ("linearizable", _) => Ok(LevelArg::Linearizable),
-            ("committed", _) => Ok(LevelArg::Committed),
-            (_, Some(ms)) => Ok(LevelArg::Bounded(ms)),
-            _ => Err("expected linearizable, committed or bounded:MS".to_owned()),
-        }
-    }
-}
 
 fn parse_to(text: &str) -> Result<Position, position::PositionError> {
     if text == "end" { Ok(Position::Latest) } else { position::parse_now(text) }

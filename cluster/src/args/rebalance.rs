@@ -1,8 +1,7 @@
 //! Arguments of `quipu rebalance`.
 
 use clap::Subcommand;
-
-use super::values;
+use quipu_command::args::values;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RebalanceCommand {

@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quipu_command::args::values;
 use quipu_event::Path;
-
-use super::values;
 
 /// Run a file of rules that route, count and watch events, exactly once
 ///

@@ -1,8 +1,7 @@
 //! Arguments of `quipu topic`.
 
 use clap::Subcommand;
-
-use super::values::{self, Setting};
+use quipu_command::args::values::{self, Setting};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TopicCommand {

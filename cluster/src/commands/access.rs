@@ -7,16 +7,15 @@ use std::time::Duration;
 use anyhow::ensure;
 use local_nodes::authority::Authority;
 use quipu_client::access::{Changes, NewUser, Quota, Role, Rule, Token, allow};
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::{CommandError, usage};
+use quipu_command::login;
+use quipu_command::output::table::{Column, NONE, table};
+use quipu_command::output::{note, print, print_json, print_line};
 use serde_json::{Map, Value, json};
 
 use super::{connect, is_json};
-use crate::args::{
-    AclCommand, CertificateArgs, GlobalArgs, QuotaCommand, RuleArgs, TokenCommand, UserCommand,
-};
-use crate::failure::{CommandError, usage};
-use crate::login;
-use crate::output::table::{Column, NONE, table};
-use crate::output::{note, print, print_json, print_line};
+use crate::args::{AclCommand, CertificateArgs, QuotaCommand, RuleArgs, TokenCommand, UserCommand};
 
 pub(super) async fn user(global: &GlobalArgs, command: UserCommand) -> anyhow::Result<()> {
     let access = connect(global).await?.access();

@@ -14,20 +14,21 @@ use bytes::Bytes;
 use quipu_client::{
     AppendRecord, Client, ClientConfig, Compression, ProduceRecord, Producer, ProducerConfig, Topic,
 };
+use quipu_command::args::{CompressionArg, GlobalArgs};
+use quipu_command::failure::{self, CommandError, usage};
+use quipu_command::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
+use quipu_command::latency::{Latencies, per_second, seconds};
+use quipu_command::output::live::progress;
+use quipu_command::output::table::{Column, grouped, table};
+use quipu_command::output::{note, print, print_error, print_json};
 use tokio::io::{AsyncBufRead, BufReader};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::versions::{append_if, version_after};
-use crate::args::{AppendArgs, CompressionArg, GlobalArgs, InputArg};
+use crate::args::{AppendArgs, InputArg};
 use crate::commands::{connect_with, is_json, nodes, offsets};
 use crate::deliveries::{Deliveries, OffsetSpan, STALL_REPORT_AFTER, Summary, Tally};
-use crate::failure::{self, CommandError, usage};
 use crate::input::{Input, InputError, Parsed, Placement, record_of};
-use crate::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
-use crate::latency::{Latencies, per_second, seconds};
-use crate::output::live::progress;
-use crate::output::table::{Column, grouped, table};
-use crate::output::{note, print, print_error, print_json};
 
 /// Size of the read buffer for the file or stdin.
 const READ_BYTES: usize = 256 << 10;
@@ -345,7 +346,7 @@ fn summary_of_one_call(
     spans: impl IntoIterator<Item = (String, OffsetSpan)>,
     elapsed: Duration,
 ) -> Summary {
-    let mut latencies = Latencies::new();
+    let mut latencies = Latencies::default();
     latencies.record(elapsed);
     Summary {
         version: None,

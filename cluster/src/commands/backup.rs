@@ -7,16 +7,17 @@ use node_backup::{Backup, Moment, Verified};
 use node_core::ids::ClusterId;
 use node_objects::Store;
 use quipu_client::Admin;
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::usage;
+use quipu_command::output::table::Column::{Number, Text};
+use quipu_command::output::table::{bytes, table};
+use quipu_command::output::{live, note, print, print_json, print_line};
 use quipu_proto::v1::{BackupGap, BackupStatus};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::args::{BackupCommand, GlobalArgs};
+use crate::args::BackupCommand;
 use crate::commands::{cluster_dir, connect, is_json};
-use crate::failure::usage;
-use crate::output::table::Column::{Number, Text};
-use crate::output::table::{bytes, table};
-use crate::output::{live, note, print, print_json, print_line};
 
 const STORE: &str = "object.store.url";
 const POLL: Duration = Duration::from_millis(250);

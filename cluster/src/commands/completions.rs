@@ -2,9 +2,9 @@
 
 use clap::CommandFactory as _;
 use clap_complete::Shell;
+use quipu_command::output;
 
 use crate::args::Cli;
-use crate::output;
 
 pub(super) fn run(shell: Shell) -> anyhow::Result<()> {
     let mut script = Vec::new();

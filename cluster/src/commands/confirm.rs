@@ -2,7 +2,7 @@
 
 use std::io::{IsTerminal as _, stdin};
 
-use crate::failure::usage;
+use quipu_command::failure::usage;
 
 /// Succeeds only with `--yes` or if the user retypes `name`. `what` is the kind of object.
 pub(super) fn deletion(what: &str, name: &str, yes: bool) -> anyhow::Result<()> {

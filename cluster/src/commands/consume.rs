@@ -11,18 +11,19 @@ use quipu_client::{
     Client, ConsumeError, ConsumerConfig, GroupConfig, GroupConsumeError, GroupConsumer, Listener,
     PartitionEvent, Position, ReadError, TopicPartition,
 };
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::CommandError;
+use quipu_command::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
+use quipu_command::output::{PipeClosedError, note};
 use tokio::time::{Instant, timeout};
 
-use crate::args::{ConsumeArgs, DEFAULT_FORMAT, GlobalArgs};
+use crate::args::{ConsumeArgs, DEFAULT_FORMAT};
 use crate::commands::group::partitions_text;
 use crate::commands::printer::{self, Printer};
 use crate::commands::read::MALFORMED_ADVICE;
 use crate::commands::{connect, exec};
-use crate::failure::CommandError;
-use crate::interrupts::{FINAL_REQUEST_TIMEOUT, Interrupts};
 use crate::left_out::LeftOutReport;
 use crate::output::reader::PipeReader;
-use crate::output::{PipeClosedError, note};
 
 pub(super) async fn run(global: &GlobalArgs, args: ConsumeArgs) -> anyhow::Result<()> {
     let (default_format, mut interrupts) = match args.exec.command {

@@ -5,14 +5,14 @@ use std::{env, fs};
 
 use anyhow::Context as _;
 use local_nodes::authority::write_secret;
+use quipu_command::args::{GlobalArgs, LoginArgs};
+use quipu_command::failure::usage;
+use quipu_command::{login, text_file};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::access::{done, list};
-use crate::args::{ContextCommand, GlobalArgs, LoginArgs};
-use crate::failure::usage;
-use crate::input::text_file;
-use crate::login;
+use crate::args::ContextCommand;
 
 #[derive(Serialize, Deserialize)]
 struct Stored {

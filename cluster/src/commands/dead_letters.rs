@@ -4,15 +4,16 @@ use anyhow::{Context as _, bail};
 use quipu_client::{
     Client, Code, DeadLetter, DeadLetterError, DeadLetterStatus, DeadLetters, ErrorCode,
 };
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::{Column, table, time};
+use quipu_command::output::{note, print, print_json, print_line};
 use quipu_query::summary::cell;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use crate::args::{DeadLettersCommand, GlobalArgs, LettersArgs};
+use crate::args::{DeadLettersCommand, LettersArgs};
 use crate::commands::{connect, is_json};
 use crate::output::record::RecordFormat;
-use crate::output::table::{Column, table, time};
-use crate::output::{note, print, print_json, print_line};
 
 /// A table shows this much of a key or an error.
 const CELL_CHARS_MAX: usize = 80;

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use quipu_client::AdminError;
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::Column::{Number, Text};
+use quipu_command::output::table::{NONE, table, time};
+use quipu_command::output::{live, note, print, print_json, print_line};
 use quipu_proto::v1;
 use tokio::time::{Instant, sleep};
 
-use crate::args::{EraseArgs, GlobalArgs};
+use crate::args::EraseArgs;
 use crate::commands::{confirm, connect, is_json};
-use crate::output::table::Column::{Number, Text};
-use crate::output::table::{NONE, table, time};
-use crate::output::{live, note, print, print_json, print_line};
 
 const POLL: Duration = Duration::from_millis(500);
 /// How long a wait stays silent about what is missing.

@@ -14,6 +14,9 @@ use quipu_client::{
     AfterFailure, Backoff, Client, ConsumedRecord, GroupConsumer, HandlerConfig, HandlerError,
     ProcessByKeyError,
 };
+use quipu_command::failure::CommandError;
+use quipu_command::interrupts::Interrupts;
+use quipu_command::output::note;
 use quipu_query::summary::position;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -22,9 +25,6 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use crate::args::{AfterFailureArg, ConsumeArgs, ExecArgs};
-use crate::failure::CommandError;
-use crate::interrupts::Interrupts;
-use crate::output::note;
 use crate::output::record::RecordFormat;
 
 /// The default for a command's stdin.

@@ -2,14 +2,15 @@
 
 use quipu_cel::Filter;
 use quipu_client::{Client, EventReader, KeyVersion, ReadError, ReadKeyOptions, VersionedRecord};
+use quipu_command::args::{GlobalArgs, LevelArg};
+use quipu_command::failure::usage;
+use quipu_command::output::{note, print};
 
-use crate::args::{GlobalArgs, KeysArgs, LevelArg, ReadArgs};
+use crate::args::{KeysArgs, ReadArgs};
 use crate::commands::printer::Printer;
 use crate::commands::{connect, is_json, offsets, read};
-use crate::failure::usage;
 use crate::left_out::LeftOutReport;
 use crate::output::record::push_bytes;
-use crate::output::{note, print};
 
 pub(super) async fn list(global: &GlobalArgs, args: KeysArgs) -> anyhow::Result<()> {
     let client = connect(global).await?;

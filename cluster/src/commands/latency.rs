@@ -1,12 +1,12 @@
 //! `quipu latency`: what each target has reached, what is held back, and what work costs.
 
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::Column::{Number, Text};
+use quipu_command::output::table::{NONE, bytes, grouped, table};
+use quipu_command::output::{print, print_json};
 use quipu_proto::v1::{DescribeLatencyResponse as Report, FlowLatency, NodeLatency, TargetLatency};
 
-use crate::args::GlobalArgs;
 use crate::commands::{connect, is_json};
-use crate::output::table::Column::{Number, Text};
-use crate::output::table::{NONE, bytes, grouped, table};
-use crate::output::{print, print_json};
 
 /// Flows of one node in the table; JSON has them all.
 const FLOWS_SHOWN_MAX: usize = 10;

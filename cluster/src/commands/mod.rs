@@ -4,7 +4,6 @@
 mod access;
 mod append;
 mod backup;
-mod bench;
 mod cluster;
 mod completions;
 mod confirm;
@@ -36,15 +35,14 @@ mod verify;
 
 use anyhow::Context as _;
 use quipu_client::{Client, ClientConfig, ConnectError, ErrorCode};
+use quipu_command::args::{GlobalArgs, OutputForm};
+use quipu_command::failure::usage;
+use quipu_command::local::layout::{ClusterDir, DIR_DEFAULT};
+use quipu_command::local::ports::BASE_PORT;
+use quipu_command::output::PipeClosedError;
 
-use crate::args::{
-    AclCommand, Cli, Command, GlobalArgs, OutputForm, PartitionCommand, TokenCommand, UserCommand,
-};
+use crate::args::{AclCommand, Cli, Command, PartitionCommand, TokenCommand, UserCommand};
 use crate::demo;
-use crate::failure::usage;
-use crate::local::layout::{ClusterDir, DIR_DEFAULT};
-use crate::local::ports::BASE_PORT;
-use crate::output::PipeClosedError;
 use crate::output::reader::PipeReader;
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
@@ -108,8 +106,8 @@ async fn dispatch(global: &GlobalArgs, command: Command) -> anyhow::Result<()> {
         Command::Quota(command) => Box::pin(access::quota(global, command)).await,
         Command::Context(command) => Box::pin(context::run(global, command)).await,
         Command::Certificate(args) => access::certificate(global, args),
-        Command::Bench(command) => Box::pin(bench::run(global, command)).await,
-        Command::Plan(args) => Box::pin(crate::plan::run(global, args)).await,
+        Command::Bench(command) => Box::pin(quipu_bench::run(global, command)).await,
+        Command::Plan(args) => Box::pin(quipu_bench::plan(global, args)).await,
         Command::Demo(args) => Box::pin(demo::run(global, args)).await,
         Command::Completions { shell } => completions::run(shell),
         Command::Man { folder } => man::run(&folder),
@@ -139,7 +137,8 @@ async fn connect(global: &GlobalArgs) -> anyhow::Result<Client> {
 }
 
 async fn connect_with(global: &GlobalArgs, config: ClientConfig) -> anyhow::Result<Client> {
-    let connected = Client::connect_with(config, crate::login::options(global).await?).await;
+    let connected =
+        Client::connect_with(config, quipu_command::login::options(global).await?).await;
     if matches!(connected, Err(ConnectError::InvalidConfig(_))) {
         return Ok(connected?);
     }
@@ -188,8 +187,8 @@ fn is_json(global: &GlobalArgs) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local::layout::Layout;
-    use crate::local::ports::NodePorts;
+    use quipu_command::local::layout::Layout;
+    use quipu_command::local::ports::NodePorts;
 
     fn global(nodes: &[&str], dir: Option<&std::path::Path>) -> GlobalArgs {
         GlobalArgs {

@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use quipu_client::{Admin, NodeStatus, Removal, Standing};
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::CommandError;
+use quipu_command::output::live::progress;
+use quipu_command::output::table::{Column, NONE, bytes, grouped, table};
+use quipu_command::output::{print, print_json, print_line};
+use quipu_command::reconfigure::wait_for_node;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::args::{GlobalArgs, NodeCommand, WaitArgs};
+use crate::args::{NodeCommand, WaitArgs};
 use crate::commands::{connect, is_json};
-use crate::failure::CommandError;
-use crate::output::live::progress;
-use crate::output::table::{Column, NONE, bytes, grouped, table};
-use crate::output::{print, print_json, print_line};
-use crate::reconfigure::wait_for_node;
 
 /// The output of `quipu node add`.
 const HOW_TO_ADD: &str = "Start the new node with the address of any other node:\n\n  \

@@ -2,9 +2,8 @@
 
 use anyhow::bail;
 use quipu_client::{Client, Offsets};
+use quipu_command::failure::usage;
 use quipu_query::position::Position;
-
-use crate::failure::usage;
 
 /// Returns the offset at `position`, with the partition's bounds at the time of the lookup.
 pub(super) async fn resolve(

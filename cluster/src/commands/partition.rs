@@ -4,13 +4,14 @@ mod moves;
 
 use anyhow::Context as _;
 use quipu_client::{Admin, AdminError, Replica};
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::CommandError;
+use quipu_command::output::table::{Column, NONE, bytes, grouped, table};
+use quipu_command::output::{print, print_json, print_line};
 use serde_json::json;
 
-use crate::args::{Before, GlobalArgs, PartitionCommand};
+use crate::args::{Before, PartitionCommand};
 use crate::commands::{confirm, connect, is_json};
-use crate::failure::CommandError;
-use crate::output::table::{Column, NONE, bytes, grouped, table};
-use crate::output::{print, print_json, print_line};
 
 pub(super) async fn run(global: &GlobalArgs, command: PartitionCommand) -> anyhow::Result<()> {
     match command {

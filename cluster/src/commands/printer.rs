@@ -4,14 +4,14 @@ use std::io::Write as _;
 
 use anyhow::Context as _;
 use quipu_client::{Client, ConsumedRecord, EventReader, VersionedRecord};
+use quipu_command::args::OutputForm;
+use quipu_command::failure::usage;
+use quipu_command::output::{PipeClosedError, note};
 use quipu_query::summary::cell;
 use quipu_query::summary::position;
 
-use crate::args::OutputForm;
-use crate::failure::usage;
 use crate::output::record::RecordFormat;
 use crate::output::template::Template;
-use crate::output::{PipeClosedError, note};
 
 /// The output buffer is flushed when it reaches this size.
 const OUT_BYTES: usize = 256 << 10;
@@ -163,7 +163,7 @@ mod tests {
         assert_eq!(format_of("quipu read t -o json").unwrap(), RecordFormat::Json);
         assert_eq!(format_of("quipu read t -o cloudevents").unwrap(), RecordFormat::CloudEvents);
         let both = format_of("quipu read t -o json -f %s").unwrap_err();
-        assert_eq!(crate::failure::exit_code(&both), 2);
+        assert_eq!(quipu_command::failure::exit_code(&both), 2);
     }
 
     #[test]

@@ -3,14 +3,15 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::{note, print_json, print_line};
 use quipu_proof::{Head, Proof, ProofError};
 use quipu_proto::v1::ProveRequest;
 use serde_json::json;
 
-use crate::args::{GlobalArgs, ProofCommand};
+use crate::args::ProofCommand;
 use crate::commands::{connect, is_json};
 use crate::input::json_values::JsonValues;
-use crate::output::{note, print_json, print_line};
 
 pub(super) async fn run(global: &GlobalArgs, command: ProofCommand) -> anyhow::Result<()> {
     let (ProofCommand::Get { since, .. } | ProofCommand::Check { since, .. }) = &command;

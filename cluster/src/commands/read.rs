@@ -14,15 +14,16 @@ use quipu_client::{
     Client, ConsumeError, ConsumedRecord, Consumer, ConsumerConfig, FetchOptions, Fetched,
     ReadError, ReadLevel, StartAt,
 };
+use quipu_command::args::{GlobalArgs, LevelArg};
+use quipu_command::output::note;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use crate::args::{DEFAULT_FORMAT, GlobalArgs, KEY_FORMAT, LevelArg, OnGap, ReadArgs};
+use crate::args::{DEFAULT_FORMAT, KEY_FORMAT, OnGap, ReadArgs};
 use crate::commands::printer::{self, Printer};
 use crate::commands::{connect, keys, offsets};
 use crate::left_out::LeftOutReport;
-use crate::output::note;
 
 /// Fetched batches queued for printing, over all partitions. Each holds about [`FETCH_BYTES`].
 const FETCHES_WAITING: usize = 8;

@@ -3,16 +3,17 @@
 use std::time::Duration;
 
 use quipu_client::{Admin, RebalancePlan};
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::CommandError;
+use quipu_command::output::live::progress;
+use quipu_command::output::table::{Column, bytes, table};
+use quipu_command::output::{print, print_json, print_line};
+use quipu_command::reconfigure::{RebalanceResult, rebalance};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::args::{ApplyArgs, GlobalArgs, RebalanceCommand};
+use crate::args::{ApplyArgs, RebalanceCommand};
 use crate::commands::{connect, is_json};
-use crate::failure::CommandError;
-use crate::output::live::progress;
-use crate::output::table::{Column, bytes, table};
-use crate::output::{print, print_json, print_line};
-use crate::reconfigure::{RebalanceResult, rebalance};
 
 pub(super) async fn run(global: &GlobalArgs, command: RebalanceCommand) -> anyhow::Result<()> {
     let admin = connect(global).await?.admin();

@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use node_backup::Moment;
 use quipu_client::Admin;
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::{live, note, print_json, print_line};
 use quipu_proto::v1::{RestoreOptions, RestoreProgress, RestoreRequest};
 use tokio::time::{Instant, sleep};
 
-use crate::args::{GlobalArgs, RestoreArgs};
+use crate::args::RestoreArgs;
 use crate::commands::{confirm, connect, is_json};
-use crate::output::{live, note, print_json, print_line};
 
 const POLL: Duration = Duration::from_millis(250);
 /// How often a wait says what it waits for, where no progress bar does.

@@ -6,17 +6,18 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use quipu_batch::names;
 use quipu_client::{Clock, ConsumedRecord, EventReader};
+use quipu_command::args::{GlobalArgs, OutputForm};
+use quipu_command::failure::usage;
+use quipu_command::interrupts::Interrupts;
+use quipu_command::output::{note, print, print_json};
+use quipu_command::{failure, text_file};
 use quipu_rules::{DryRun, Flow, History, Rules, RunError, RunOptions};
 
-use crate::args::{GlobalArgs, OutputForm, RulesArgs};
+use crate::args::RulesArgs;
 use crate::commands::dead_letters::text;
 use crate::commands::printer::{self, Printer};
 use crate::commands::{connect, exec, is_json};
-use crate::failure::{self, usage};
 use crate::input::events::EventFile;
-use crate::input::text_file;
-use crate::interrupts::Interrupts;
-use crate::output::{note, print, print_json};
 
 pub(super) async fn run(global: &GlobalArgs, args: RulesArgs) -> anyhow::Result<()> {
     let in_file = |error: RunError| match error {

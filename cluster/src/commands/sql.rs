@@ -4,10 +4,9 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use anyhow::Context as _;
-
-use crate::args::GlobalArgs;
-use crate::local::sql_server;
-use crate::login::Login;
+use quipu_command::args::GlobalArgs;
+use quipu_command::local::sql_server;
+use quipu_command::login::Login;
 
 pub(super) async fn run(global: &GlobalArgs, sql: &str) -> anyhow::Result<()> {
     let program = sql_server::program()?;

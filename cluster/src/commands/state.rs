@@ -5,17 +5,18 @@ use std::path::Path;
 use anyhow::{anyhow, ensure};
 use quipu_cel::Fold;
 use quipu_client::{Loaded, Moment};
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::Column::{Number, Text};
+use quipu_command::output::table::table;
+use quipu_command::output::{note, print, print_json, print_line};
+use quipu_command::text_file;
 use quipu_query::folded::{Change, Folded};
 use quipu_query::state::{Difference, KeyQuery};
 use quipu_query::summary::{EventSummary, cell};
 use serde_json::{Value, json};
 
-use crate::args::{FoldArgs, GlobalArgs, SpanArgs, StateArgs};
+use crate::args::{FoldArgs, SpanArgs, StateArgs};
 use crate::commands::{connect, is_json};
-use crate::input::text_file;
-use crate::output::table::Column::{Number, Text};
-use crate::output::table::table;
-use crate::output::{note, print, print_json, print_line};
 
 pub(super) async fn state(global: &GlobalArgs, args: StateArgs) -> anyhow::Result<()> {
     let at = args.at.or(args.at_version.map(Moment::Version)).unwrap_or(Moment::Now);

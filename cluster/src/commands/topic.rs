@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use quipu_client::{Ancestor, Client, NewTopic, Offsets, Partition, Position, Topic};
+use quipu_command::args::GlobalArgs;
+use quipu_command::args::values::Setting;
+use quipu_command::output::table::{Column, NONE, grouped, table, time};
+use quipu_command::output::{note, print, print_json, print_line};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::args::{CreateArgs, GlobalArgs, Setting, TopicCommand};
+use crate::args::{CreateArgs, TopicCommand};
 use crate::commands::{confirm, connect, is_json};
-use crate::output::table::{Column, NONE, grouped, table, time};
-use crate::output::{note, print, print_json, print_line};
 
 /// Timeout for optional details, so that a leaderless partition or an unavailable group coordinator
 /// doesn't block the description.

@@ -4,16 +4,17 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use quipu_client::{Client, Events, Trace};
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::usage;
+use quipu_command::output::{note, print, print_json, print_line};
 use quipu_event::Attribute;
 use quipu_query::summary::cell;
 use quipu_query::summary::position;
 
-use crate::args::{DEFAULT_FORMAT, GetArgs, GlobalArgs, SearchArgs, TraceArgs};
+use crate::args::{DEFAULT_FORMAT, GetArgs, SearchArgs, TraceArgs};
 use crate::commands::printer::{self, Printer};
 use crate::commands::{connect, is_json};
-use crate::failure::usage;
 use crate::output::trace_tree::{TraceTree, cells};
-use crate::output::{note, print, print_json, print_line};
 
 /// Poll interval of `trace --follow`.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(250);

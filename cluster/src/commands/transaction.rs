@@ -1,13 +1,14 @@
 //! `quipu transaction`: lists and aborts transactions.
 
 use quipu_client::TopicPartition;
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::{Column, NONE, table};
+use quipu_command::output::{print, print_json, print_line};
 use serde_json::json;
 
-use crate::args::{GlobalArgs, TransactionCommand};
+use crate::args::TransactionCommand;
 use crate::commands::group::partitions_text;
 use crate::commands::{connect, is_json};
-use crate::output::table::{Column, NONE, table};
-use crate::output::{print, print_json, print_line};
 
 pub(super) async fn run(global: &GlobalArgs, command: TransactionCommand) -> anyhow::Result<()> {
     let TransactionCommand::Abort { id } = command else { return list(global).await };

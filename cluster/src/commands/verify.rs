@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::ensure;
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::Column::{Number, Text};
+use quipu_command::output::table::{NONE, bytes, grouped, table, time};
+use quipu_command::output::{live, print, print_json};
 use quipu_proto::v1::{DescribeIntegrityResponse as Report, Scrub};
 use serde_json::json;
 
-use crate::args::GlobalArgs;
 use crate::commands::{connect, is_json};
-use crate::output::table::Column::{Number, Text};
-use crate::output::table::{NONE, bytes, grouped, table, time};
-use crate::output::{live, print, print_json};
 
 const POLL: Duration = Duration::from_millis(200);
 

@@ -15,6 +15,8 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use indicatif::ProgressBar;
 use quipu_client::{Client, Delivery, Outcome, ProduceError, RecordMetadata};
+use quipu_command::latency::{Latencies, per_second, seconds};
+use quipu_command::output::{note, print_error};
 use serde::Serialize;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -22,8 +24,6 @@ use tokio::time::{Instant, interval};
 
 use self::failed_lines::{FailedLines, spans};
 use self::stalls::StallReporter;
-use crate::latency::{Latencies, per_second, seconds};
-use crate::output::{note, print_error};
 
 pub(crate) use self::stalls::STALL_REPORT_AFTER;
 
@@ -238,7 +238,7 @@ impl Tally {
             acked: 0,
             repeated: 0,
             partitions: BTreeMap::new(),
-            latencies: Latencies::new(),
+            latencies: Latencies::default(),
             any_unknown: false,
         }
     }

@@ -24,18 +24,19 @@ use std::time::Duration;
 use anyhow::Context as _;
 use local_nodes::quipud;
 use quipu_client::{Client, ClientConfig, NewTopic};
+use quipu_command::args::{GlobalArgs, OutputForm};
+use quipu_command::failure::{self, CommandError};
+use quipu_command::interrupts::Interrupts;
+use quipu_command::output::{note, print_json, print_line};
 use serde_json::json;
 
-use crate::args::{DemoArgs, GlobalArgs, OutputForm};
+use crate::args::DemoArgs;
 use crate::demo::group::DemoGroup;
 use crate::demo::nodes::DemoNodes;
 use crate::demo::progress::Progress;
 use crate::demo::verdict::{Verdict, check_history};
 use crate::demo::workload::Workload;
-use crate::failure::{self, CommandError};
 use crate::first_steps;
-use crate::interrupts::Interrupts;
-use crate::output::{note, print_json, print_line};
 
 const TOPIC: &str = "flights";
 const PARTITIONS: u32 = 6;
@@ -47,7 +48,7 @@ const VIOLATIONS_SHOWN: usize = 20;
 /// Runs the demo. Its nodes and their data are removed, unless it succeeds with `--keep`.
 pub(crate) async fn run(global: &GlobalArgs, args: DemoArgs) -> anyhow::Result<()> {
     if args.print_events {
-        return crate::output::print(&events::flights()?);
+        return quipu_command::output::print(&events::flights()?);
     }
     let mut interrupts = Interrupts::listen()?;
     tokio::select! {

@@ -5,13 +5,12 @@ use std::process::Child;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use quipu_command::local::layout::{ClusterDir, Layout};
+use quipu_command::local::ports;
+use quipu_command::local::processes::ProcessId;
+use quipu_command::local::start::LocalCluster;
 use rustix::process::Signal;
 use tempfile::TempDir;
-
-use crate::local::layout::{ClusterDir, Layout};
-use crate::local::ports;
-use crate::local::processes::ProcessId;
-use crate::local::start::LocalCluster;
 
 const NODES: u16 = 3;
 

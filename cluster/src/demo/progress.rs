@@ -8,11 +8,10 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use parking_lot::{Mutex, MutexGuard};
+use quipu_command::latency::Latencies;
+use quipu_command::output::live::progress;
+use quipu_command::output::table::grouped;
 use tokio::time::Instant;
-
-use crate::latency::Latencies;
-use crate::output::live::progress;
-use crate::output::table::grouped;
 
 /// Shared by the tasks that count and the task that displays.
 #[derive(Debug, Clone)]
@@ -37,7 +36,7 @@ impl Progress {
             acked: AtomicU64::new(0),
             read: AtomicU64::new(0),
             leader: Mutex::new(String::new()),
-            latencies: Mutex::new(Latencies::new()),
+            latencies: Mutex::new(Latencies::default()),
             bar: progress(None),
         }))
     }

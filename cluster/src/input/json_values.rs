@@ -5,12 +5,12 @@
 //! array.
 
 use bytes::Bytes;
+use quipu_command::source::{InputKind, Source};
 use quipu_query::json::on_one_line;
 use quipu_query::json_error;
 use serde::de::IgnoredAny;
 use tokio::io::AsyncBufRead;
 
-use super::source::{InputKind, Source};
 use super::{InputError, Item};
 
 /// Reads objects one by one.

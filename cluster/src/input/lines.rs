@@ -4,9 +4,9 @@
 //! always kept. Bytes after the last line feed, if any, form a final line.
 
 use bytes::Bytes;
+use quipu_command::source::{InputKind, Source};
 use tokio::io::AsyncBufRead;
 
-use super::source::{InputKind, Source};
 use super::{InputError, Item};
 
 /// Reads lines one by one.

@@ -1,6 +1,6 @@
 //! Parses the input of `quipu append` into records, each with its starting line number.
 //!
-//! - `source`: encodings; `lines`, `json_values`, `csv`: record boundaries;
+//! - `lines`, `json_values`, `csv`: record boundaries;
 //! - `record`: extracts key, headers, time and value; `printed`: parses `read -o json` output;
 //! - `times`: reads the time at a path;
 //! - `placement`: restores the partition of such an exported record;
@@ -15,8 +15,6 @@ mod lines;
 mod placement;
 mod printed;
 mod record;
-mod source;
-pub(crate) mod text_file;
 mod times;
 
 use std::fmt;
@@ -24,15 +22,15 @@ use std::fmt;
 use bytes::Bytes;
 use quipu_batch::BATCH_BYTES_MAX;
 use quipu_client::AppendRecord;
+use quipu_command::output::note;
+use quipu_command::source::{InputKind, Source};
 use serde::de::IgnoredAny;
 use tokio::io::AsyncBufRead;
 
 use self::csv::CsvRows;
 use self::json_values::JsonValues;
 use self::lines::Lines;
-use self::source::{InputKind, Source};
 use crate::args::{AppendArgs, InputArg};
-use crate::output::note;
 
 pub(crate) use self::placement::Placement;
 pub(crate) use self::record::{record_of, scalar_at};

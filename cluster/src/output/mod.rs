@@ -1,63 +1,6 @@
-//! Command output: tables for people, JSON lines for scripts, records and progress.
-//!
-//! A write to a closed pipe (`quipu read t | head`) becomes [`PipeClosedError`], which ends the
-//! command quietly.
+//! Prints records and traces. `quipu_command::output` has the tables, JSON lines and progress.
 
-pub(crate) mod live;
 pub(crate) mod reader;
 pub(crate) mod record;
-pub(crate) mod table;
 pub(crate) mod template;
 pub(crate) mod trace_tree;
-
-use std::fmt;
-use std::io::{self, ErrorKind, Write as _};
-
-use anyhow::Context as _;
-use serde::Serialize;
-
-/// The reader of stdout closed the pipe. The command exits with code 0.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PipeClosedError;
-
-impl fmt::Display for PipeClosedError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("stdout was closed")
-    }
-}
-
-impl std::error::Error for PipeClosedError {}
-
-/// Writes to stdout and flushes it.
-pub(crate) fn print(bytes: &[u8]) -> anyhow::Result<()> {
-    let mut stdout = io::stdout().lock();
-    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
-        Ok(()) => Ok(()),
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(PipeClosedError.into()),
-        Err(error) => Err(error).context("can't write to stdout"),
-    }
-}
-
-/// Prints an informational line to stderr.
-#[allow(clippy::print_stderr, reason = "it is no part of the result")]
-pub(crate) fn note(text: &str) {
-    eprintln!("# {text}");
-}
-
-/// Prints an error message to stderr.
-#[allow(clippy::print_stderr, reason = "errors go to stderr")]
-pub(crate) fn print_error(text: &str) {
-    eprintln!("error: {text}");
-}
-
-/// Prints a line for people.
-pub(crate) fn print_line(line: &str) -> anyhow::Result<()> {
-    print(format!("{line}\n").as_bytes())
-}
-
-/// Prints one object of JSON on a line of its own.
-pub(crate) fn print_json(value: &impl Serialize) -> anyhow::Result<()> {
-    let mut line = serde_json::to_vec(value).context("can't encode the answer as JSON")?;
-    line.push(b'\n');
-    print(&line)
-}

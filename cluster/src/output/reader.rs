@@ -6,13 +6,12 @@ use std::io::{Stdout, stdout};
 use std::os::fd::{AsFd, AsRawFd};
 use std::time::Duration;
 
+use quipu_command::output::PipeClosedError;
 use rustix::fs::{FileType, fstat};
 use rustix::io::ioctl_fionread;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::time::sleep;
-
-use super::PipeClosedError;
 
 /// Poll interval for the unread bytes in a pipe; the kernel has no notification for an empty pipe.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);

@@ -3,10 +3,9 @@
 use std::fmt::Write as _;
 
 use quipu_client::ConsumedRecord;
+use quipu_command::output::table::{Column, table};
 use quipu_query::summary::{EventSummary, cell};
 use quipu_query::trace::{Sibling, Step, causal_order};
-
-use super::table::{Column, table};
 
 /// Maximum indentation in characters. Deeper branches are not indented further.
 const INDENT_MAX: usize = 60;

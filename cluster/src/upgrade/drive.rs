@@ -5,18 +5,18 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use quipu_command::failure;
+use quipu_command::local::layout::ClusterDir;
+use quipu_command::local::ports;
+use quipu_command::local::processes::{ProcessId, ProcessState};
+use quipu_command::local::start::LocalCluster;
+use quipu_command::output::print_line;
 use rustix::process::Signal;
 use tokio::time::Instant;
 
 use super::binary::Binary;
 use super::progress::{NodeStep, Progress};
 use super::snapshot::ClusterSnapshot;
-use crate::failure;
-use crate::local::layout::ClusterDir;
-use crate::local::ports;
-use crate::local::processes::{ProcessId, ProcessState};
-use crate::local::start::LocalCluster;
-use crate::output::print_line;
 
 /// A graceful stop includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use anyhow::ensure;
 use quipu_client::{AppendRecord, AtomicAppend, Client, ProduceRecord, Topic};
+use quipu_command::args::GlobalArgs;
 use tokio::time::Instant;
 
 use super::{Records, compression, note_repeats, placement, report, summary_of_one_call};
-use crate::args::GlobalArgs;
 use crate::deliveries::OffsetSpan;
 use crate::input::Parsed;
 

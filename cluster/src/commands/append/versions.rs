@@ -4,13 +4,13 @@
 use anyhow::ensure;
 use bytes::Bytes;
 use quipu_client::{AppendOptions, Client, KeyVersion, ReadKeyOptions, Topic};
+use quipu_command::args::GlobalArgs;
+use quipu_command::interrupts::FINAL_REQUEST_TIMEOUT;
 use tokio::time::{Instant, timeout};
 
 use super::{Records, compression, has_setting, note_repeats, report, summary_of_one_call};
-use crate::args::GlobalArgs;
 use crate::deliveries::{OffsetSpan, Summary};
 use crate::input::Parsed;
-use crate::interrupts::FINAL_REQUEST_TIMEOUT;
 
 /// Appends all records as one atomic batch, if the expected end offset and key version match.
 pub(super) async fn append_if(

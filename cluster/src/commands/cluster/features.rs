@@ -1,12 +1,12 @@
 //! `quipu cluster features`: shows the finalized feature level and the levels each node supports.
 
 use quipu_client::Features;
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::{Column, table};
+use quipu_command::output::{print, print_json};
 use serde_json::json;
 
-use crate::args::GlobalArgs;
 use crate::commands::{connect, is_json};
-use crate::output::table::{Column, table};
-use crate::output::{print, print_json};
 
 pub(super) async fn run(global: &GlobalArgs) -> anyhow::Result<()> {
     let features = connect(global).await?.admin().describe_features().await?;

@@ -6,13 +6,13 @@
 use std::time::Duration;
 
 use quipu_client::{Admin, Finding, Health};
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::{self, CommandError};
+use quipu_command::output::table::{Column, NONE, table};
+use quipu_command::output::{print, print_json, print_line};
 use serde_json::{Value, json};
 
-use crate::args::GlobalArgs;
 use crate::commands::{connect, is_json};
-use crate::failure::{self, CommandError};
-use crate::output::table::{Column, NONE, table};
-use crate::output::{print, print_json, print_line};
 
 /// Refresh interval of `--watch`.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

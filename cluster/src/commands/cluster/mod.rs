@@ -10,14 +10,15 @@ mod signals;
 mod status;
 mod up;
 
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::usage;
+use quipu_command::local::processes::ProcessState;
+use quipu_command::output::{print_json, print_line};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::args::{ClusterCommand, GlobalArgs};
+use crate::args::ClusterCommand;
 use crate::commands::{connect, is_json};
-use crate::failure::usage;
-use crate::local::processes::ProcessState;
-use crate::output::{print_json, print_line};
 
 pub(super) async fn run(global: &GlobalArgs, command: ClusterCommand) -> anyhow::Result<()> {
     match command {

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quipu_command::args::GlobalArgs;
+use quipu_command::args::values::Setting;
+use quipu_command::output::{print_json, print_line};
 use serde_json::json;
 
-use crate::args::{GlobalArgs, Setting};
 use crate::commands::{connect, is_json};
-use crate::output::{print_json, print_line};
 
 pub(super) async fn show(global: &GlobalArgs) -> anyhow::Result<()> {
     print(global, &connect(global).await?.admin().cluster_settings().await?)

@@ -5,17 +5,18 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use local_nodes::quipud;
+use quipu_command::args::GlobalArgs;
+use quipu_command::local::layout::Layout;
+use quipu_command::local::ports;
+use quipu_command::local::processes::{ProcessId, ProcessState};
+use quipu_command::local::start::LocalCluster;
+use quipu_command::output::{print_json, print_line};
 use rustix::process::Signal;
 use serde_json::json;
 
-use crate::args::{DownArgs, GlobalArgs};
+use crate::args::DownArgs;
 use crate::commands::cluster::status::{state_name, state_of};
 use crate::commands::{cluster_dir, is_json};
-use crate::local::layout::Layout;
-use crate::local::ports;
-use crate::local::processes::{ProcessId, ProcessState};
-use crate::local::start::LocalCluster;
-use crate::output::{print_json, print_line};
 
 /// A graceful stop includes transferring the node's leaderships.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,14 +2,14 @@
 
 use local_nodes::health::admin_with;
 use quipu_client::{Admin, Cluster, Node, NodeStatus};
+use quipu_command::args::GlobalArgs;
+use quipu_command::local::layout::LocalNode;
+use quipu_command::local::processes::{ProcessId, ProcessState};
+use quipu_command::output::table::{Column, NONE, table};
+use quipu_command::output::{print, print_json};
 use serde_json::json;
 
-use crate::args::GlobalArgs;
 use crate::commands::{cluster_dir, connect, is_json};
-use crate::local::layout::LocalNode;
-use crate::local::processes::{ProcessId, ProcessState};
-use crate::output::table::{Column, NONE, table};
-use crate::output::{print, print_json};
 
 /// Shows the nodes of `--nodes`, or else the local processes with the status that one node reports.
 pub(super) async fn run(global: &GlobalArgs) -> anyhow::Result<()> {
@@ -154,8 +154,8 @@ mod tests {
 
     use super::*;
     use crate::commands::node::tests::node;
-    use crate::local::layout::Layout;
-    use crate::local::ports::NodePorts;
+    use quipu_command::local::layout::Layout;
+    use quipu_command::local::ports::NodePorts;
 
     fn layout() -> Layout {
         Layout::new(&[

@@ -4,19 +4,21 @@ use std::collections::BTreeSet;
 
 use anyhow::bail;
 use local_nodes::quipud;
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::usage;
+use quipu_command::local::layout::Layout;
+use quipu_command::local::ports::BASE_PORT;
+use quipu_command::local::processes::ProcessState;
+use quipu_command::local::sql_server::SqlServer;
+use quipu_command::local::start::LocalCluster;
+use quipu_command::local::{ports, sql_server};
+use quipu_command::output::live::progress;
+use quipu_command::output::{note, print_line};
 
-use crate::args::{GlobalArgs, UpArgs};
+use crate::args::UpArgs;
 use crate::commands::cluster::status;
 use crate::commands::{cluster_dir, is_json};
-use crate::failure::usage;
 use crate::first_steps;
-use crate::local::layout::Layout;
-use crate::local::ports::{self, BASE_PORT};
-use crate::local::processes::ProcessState;
-use crate::local::sql_server::{self, SqlServer};
-use crate::local::start::LocalCluster;
-use crate::output::live::progress;
-use crate::output::{note, print_line};
 
 const NODES_DEFAULT: u16 = 3;
 
@@ -133,8 +135,8 @@ fn summary(global: &GlobalArgs, started: usize, nodes: usize, is_new: bool) -> S
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::local::ports::NodePorts;
-    use crate::local::processes::ProcessId;
+    use quipu_command::local::ports::NodePorts;
+    use quipu_command::local::processes::ProcessId;
 
     fn layout() -> Layout {
         Layout::new(&[

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use quipu_client::{GroupDescription, GroupMember, GroupOffset, PartitionLag, TopicPartition};
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::{Column, NONE, grouped, table};
+use quipu_command::output::{print, print_json};
 use serde_json::{Value, json};
 
-use crate::args::{GlobalArgs, LagArgs};
+use crate::args::LagArgs;
 use crate::commands::{connect, is_json};
-use crate::output::table::{Column, NONE, grouped, table};
-use crate::output::{print, print_json};
 
 /// Characters of a member id shown in tables; enough to distinguish a thousand members.
 const ID_CHARS: usize = 8;

@@ -6,13 +6,14 @@ mod seek;
 
 use anyhow::Context as _;
 use quipu_client::{GroupError, GroupOffset};
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::{Column, table};
+use quipu_command::output::{print, print_json, print_line};
 use serde_json::json;
 
 pub(crate) use self::describe::partitions_text;
-use crate::args::{CommitArgs, GlobalArgs, GroupCommand};
+use crate::args::{CommitArgs, GroupCommand};
 use crate::commands::{confirm, connect, is_json};
-use crate::output::table::{Column, table};
-use crate::output::{print, print_json, print_line};
 
 pub(super) async fn run(global: &GlobalArgs, command: GroupCommand) -> anyhow::Result<()> {
     match command {

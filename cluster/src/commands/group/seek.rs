@@ -1,12 +1,13 @@
 //! `quipu group seek`: resets a group's offsets, forwards or backwards.
 
 use quipu_client::{Client, GroupOffset, TopicPartition};
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::{Column, NONE, grouped, table};
+use quipu_command::output::{print, print_json, print_line};
 use serde_json::json;
 
-use crate::args::{GlobalArgs, SeekArgs};
+use crate::args::SeekArgs;
 use crate::commands::{connect, is_json, offsets};
-use crate::output::table::{Column, NONE, grouped, table};
-use crate::output::{print, print_json, print_line};
 
 /// The offset change of one partition. `from` is `None` if nothing was committed.
 struct Move {

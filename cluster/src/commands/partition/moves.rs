@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::{Column, NONE, table};
+use quipu_command::output::{print, print_json, print_line};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::args::{GlobalArgs, MoveArgs};
+use crate::args::MoveArgs;
 use crate::commands::{connect, is_json};
-use crate::output::table::{Column, NONE, table};
-use crate::output::{print, print_json, print_line};
 
 /// Interval between checks whether the move is complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

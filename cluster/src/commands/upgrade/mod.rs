@@ -8,13 +8,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::{CommandError, usage};
+use quipu_command::login;
+use quipu_command::output::{print_json, print_line};
 use serde_json::json;
 
-use crate::args::{GlobalArgs, PaceArgs, RollbackArgs, RunArgs, UpgradeCommand};
+use crate::args::{PaceArgs, RollbackArgs, RunArgs, UpgradeCommand};
 use crate::commands::{cluster_dir, connect, is_json, nodes};
-use crate::failure::{CommandError, usage};
-use crate::login;
-use crate::output::{print_json, print_line};
 use crate::upgrade::binary::Binary;
 use crate::upgrade::drive::{Driver, InstallMethod};
 use crate::upgrade::progress::{Direction, NodeState, Progress};

@@ -1,11 +1,11 @@
 //! Prints upgrade plans, precheck results and progress.
 
+use quipu_command::args::GlobalArgs;
+use quipu_command::output::table::{Column, table};
+use quipu_command::output::{print, print_json, print_line};
 use serde_json::json;
 
-use crate::args::GlobalArgs;
 use crate::commands::is_json;
-use crate::output::table::{Column, table};
-use crate::output::{print, print_json, print_line};
 use crate::upgrade::binary::Binary;
 use crate::upgrade::progress::{Direction, NodeState, Progress};
 use crate::upgrade::snapshot::ClusterSnapshot;

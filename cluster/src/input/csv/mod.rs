@@ -8,15 +8,15 @@ mod rows;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_command::output::note;
+use quipu_command::source::{InputKind, Source};
 use tokio::io::AsyncBufRead;
 use tokio::time::timeout;
 
 use self::layout::Layout;
 use self::rows::{Row, RowParser};
-use super::source::{InputKind, Source};
 use super::{InputError, Item};
 use crate::args::CsvArgs;
-use crate::output::note;
 
 /// The start of the input from which the layout is found.
 const SAMPLE_BYTES: usize = 64 << 10;

@@ -1,0 +1,91 @@
+//! `bench aggregates`: the loop of event sourcing. Each client loads a random aggregate of about
+//! ten events, and appends one more if its version is unchanged.
+
+use std::time::Duration;
+
+use anyhow::ensure;
+use futures::future::try_join_all;
+use futures::{StreamExt as _, TryStreamExt as _};
+use quipu_client::{AppendOptions, AppendRecord, Client, KeyVersion, NewTopic, ReadKeyOptions};
+use quipu_command::args::GlobalArgs;
+use quipu_command::failure::usage;
+use quipu_command::latency::Latencies;
+use serde_json::json;
+use tokio::time::Instant;
+
+use super::figure;
+use super::report::{Report, Run};
+use super::target::Target;
+use crate::args::AggregatesBenchArgs;
+
+const TOPIC: &str = "aggregates";
+const CLIENTS: u64 = 16;
+const EVENTS: u64 = 10;
+const VALUE: &[u8] = &[b'x'; 100];
+/// Appends in flight while the topic is filled.
+const FILLERS: usize = 128;
+
+pub(super) async fn run(global: &GlobalArgs, args: &AggregatesBenchArgs) -> anyhow::Result<()> {
+    let mut runs = Vec::new();
+    for _ in 0..args.target.repeat {
+        let target = Target::open(global, &args.target).await?;
+        if !target.is_temporary() {
+            return usage(
+                "`bench aggregates` starts nodes of its own; leave out --nodes and --dir",
+            );
+        }
+        runs.push(Box::pin(measure(&target.client().await?, args)).await?);
+    }
+    let settings = json!({ "aggregates": args.aggregates, "events": EVENTS, "clients": CLIENTS });
+    Report { bench: "aggregates", settings, runs }.finish(global, args.target.svg.as_deref())
+}
+
+async fn measure(client: &Client, args: &AggregatesBenchArgs) -> anyhow::Result<Run> {
+    let mut topic = NewTopic::new(TOPIC, 1);
+    topic.configs.insert("keys".to_owned(), "indexed".to_owned());
+    client.admin().create_topic(topic).await?;
+    // One event at a time, so that an aggregate's events are as far apart as in real use.
+    let fills = futures::stream::iter(0..args.aggregates * EVENTS).map(async |number| {
+        let records = vec![event(&name(number % args.aggregates))];
+        client.append(TOPIC, 0, records, AppendOptions::default()).await.map(drop)
+    });
+    fills.buffer_unordered(FILLERS).try_collect::<()>().await?;
+
+    let begun = Instant::now();
+    let end = begun + Duration::from_secs(args.seconds);
+    let clients = (0..CLIENTS).map(async |number| {
+        let mut rng = fastrand::Rng::with_seed(number);
+        let mut took = Vec::new();
+        while took.is_empty() || Instant::now() < end {
+            // Each client has aggregates of its own, so no append conflicts.
+            let key = name(rng.u64(..args.aggregates / CLIENTS) * CLIENTS + number);
+            took.push(load_and_append(client, key).await?);
+        }
+        anyhow::Ok(took)
+    });
+    let mut latencies = Latencies::default();
+    try_join_all(clients).await?.into_iter().flatten().for_each(|took| latencies.record(took));
+    let mut run = Run::default();
+    run.set(figure::RECORDS_PER_S, latencies.count() as f64 / begun.elapsed().as_secs_f64());
+    run.set_latencies(&latencies);
+    Ok(run)
+}
+
+async fn load_and_append(client: &Client, key: String) -> anyhow::Result<Duration> {
+    let begun = Instant::now();
+    let loaded = client.read_whole_key(TOPIC, key.clone(), ReadKeyOptions::default()).await?;
+    ensure!(u64::try_from(loaded.records.len())? >= EVENTS, "{key} lacks events");
+    let records = vec![event(&key)];
+    let expect_versions = vec![KeyVersion::new(key, loaded.version)];
+    let options = AppendOptions { expect_versions, ..AppendOptions::default() };
+    client.append(TOPIC, 0, records, options).await?;
+    Ok(begun.elapsed())
+}
+
+fn name(aggregate: u64) -> String {
+    format!("order-{aggregate}")
+}
+
+fn event(key: &str) -> AppendRecord {
+    AppendRecord { key: Some(key.to_owned().into()), ..AppendRecord::new(VALUE) }
+}
