@@ -46,7 +46,7 @@ impl LocalCluster {
         Running(self.command(arguments).envs(variables.iter().copied()).spawn().unwrap())
     }
 
-    fn command(&self, arguments: &[&str]) -> Command {
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quipu"));
         command.args(arguments).arg("--dir").arg(&self.dir).env_remove("QUIPU_NODES");
         command

@@ -20,6 +20,15 @@ fn start(local: &LocalCluster, file: &Path) -> Running {
     local.background(&["run", file.to_str().unwrap(), "--session", "2s"], &[])
 }
 
+/// Starts a runner, and returns once it has found that it must wait.
+fn start_waiting(local: &LocalCluster, file: &Path) -> Running {
+    let log = file.with_extension("log");
+    let mut command = local.command(&["run", file.to_str().unwrap(), "--session", "2s"]);
+    let runner = Running(command.stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
+    until(|| fs::read_to_string(&log).unwrap().contains("; trying again"));
+    runner
+}
+
 fn events(printed: &str) -> Vec<Value> {
     printed.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
@@ -204,8 +213,7 @@ fn a_runner_whose_file_has_other_tasks_waits_until_the_earlier_runner_has_stoppe
     // A rule with a state after it makes the route one task.
     let once = "[rules.once]\nfrom = 'between'\nto = 'out'\nonce_per = '1h'\nlateness = '1h'\n";
     fs::write(&file, format!("{route}{once}")).unwrap();
-    let _later = start(&local, &file);
-    sleep(Duration::from_secs(2));
+    let _later = start_waiting(&local, &file);
     append(20..40);
     until(|| count("between") >= 40);
     let group = &events(&local.succeed(&words("group describe r -o json"), ""))[0];
@@ -249,24 +257,29 @@ fn a_state_machine_waits_its_lateness_for_an_earlier_event_of_another_topic() {
                 lateness = '8s'\nfirst = 'paid'\nstates = { paid = ['shipped'], shipped = [] }";
     fs::write(&file, rule).unwrap();
     for topic in ["paid", "shipped", "out"] {
-        local.succeed(&["topic", "create", topic], "");
+        local.succeed(&["topic", "create", topic, "-p", "1"], "");
     }
     let _runner = start(&local, &file);
     until(|| local.run(&words("group describe s.order"), "").status.success());
     let now_ms = quipu_client::Clock::system().now_ms();
-    let append = |kind, key, time_ms| {
-        let time = quipu_event::rfc3339(time_ms);
-        let event =
-            json!({"specversion": "1.0", "id": key, "source": "/", "type": kind, "time": time});
-        local.succeed(&["append", kind, "--cloudevents", "--key", key], event.to_string());
+    let append = |kind, events: &[(&str, i64)]| {
+        let line = |(key, time_ms): &(&str, i64)| {
+            let time = quipu_event::rfc3339(*time_ms);
+            let event =
+                json!({"specversion": "1.0", "id": key, "source": "/", "type": kind, "time": time});
+            format!("{event}\n")
+        };
+        let command = format!("append {kind} --cloudevents --key-path .id --atomic");
+        local.succeed(&words(&command), String::from_iter(events.iter().map(line)));
     };
-    append("shipped", "good", now_ms);
-    append("shipped", "unpaid", now_ms);
-    sleep(Duration::from_secs(1));
-    append("paid", "good", now_ms - 30);
     let violations = || local.succeed(&words("read out -f %k,"), "");
+    // The first event's lateness is over, so its violation shows that the rule has read the batch.
+    append("shipped", &[("early", now_ms - 9_000), ("good", now_ms), ("unpaid", now_ms)]);
     until(|| !violations().is_empty());
-    assert_eq!(violations(), "unpaid,");
+    assert_eq!(violations(), "early,");
+    append("paid", &[("good", now_ms - 30)]);
+    until(|| violations() != "early,");
+    assert_eq!(violations(), "early,unpaid,");
 }
 
 #[test]
@@ -305,7 +318,8 @@ fn a_runner_waits_while_its_nodes_run_on_empty_directories() {
     empty.args(["--node-id", "1", "--listen", &local.address(), "--data-dir"]);
     let mut empty = Running(empty.arg(folder.path().join("empty")).spawn().unwrap());
     until(|| local.fail(&words("topic ls"), "").contains("NOT_INITIALIZED"));
-    let mut later = start(&local, &file);
+    let mut later = start_waiting(&local, &file);
+    // The earlier runner's session ends meanwhile.
     sleep(Duration::from_secs(5));
     assert_eq!(empty.0.try_wait().unwrap(), None);
     drop(empty);
