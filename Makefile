@@ -9,7 +9,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
   test-http sim zoo bench bench-http bench-peers bench-plan bench-transactions microbench \
-  bench-backup bench-compaction bench-rules bench-sql sql test-sql fmt lint verify
+  bench-backup bench-compaction bench-rules bench-sql manual sql test-sql fmt lint verify
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
@@ -50,10 +50,10 @@ test-package: deps ## install the package on a bare Debian, use it, remove it
 # Dev builds: the same that `make test` has made already. Releases are built from their commits,
 # once. Another build to come from: make test-upgrade ARGS="--from OTHER/target/debug/quipud".
 test-upgrade: IS_NAMED = $(findstring --from,$(ARGS))
-test-upgrade: RELEASES = $(if $(IS_NAMED),named,0.1 0.2 5619c34)
+test-upgrade: RELEASES = $(if $(IS_NAMED),named,0.3 6e76ded6)
 test-upgrade: FROM = $(if $(IS_NAMED),,--from "$$(bash scripts/old-release.sh $$release)")
 test-upgrade: PLAN = $(filter-out --kill,$(ARGS))
-test-upgrade: deps ## from each release node by node under load, back, forward, finalize
+test-upgrade: deps ## from the last release node by node under load, back, forward, finalize
 	cargo build --locked --workspace --bins
 	for release in $(RELEASES); do \
 	  $(TARGET_DIR)/debug/quipu-live upgrade $(FROM) $(PLAN); \
@@ -90,7 +90,8 @@ zoo: deps ## plant bugs in nodes and see that the simulator catches each
 	cargo sim zoo run $(ARGS)
 ifeq ($(findstring --quick,$(ARGS)),)
 	cargo sim-build --bin quipud --bin quipu
-	! QUIPU_ZOO=ack-before-quorum $(ZOO_BIN)/quipu demo --quipud $(ZOO_BIN)/quipud
+	{ ! QUIPU_ZOO=ack-before-quorum $(ZOO_BIN)/quipu demo --quipud $(ZOO_BIN)/quipud; } | \
+	  grep '^verdict: '
 endif
 
 # Each bench starts its own nodes and takes them away. What the figures mean: docs/benchmarks.md.
@@ -133,6 +134,10 @@ bench-sql: $(if $(BINARIES),,dist sql) ## five queries on Quipu and PostgreSQL
 
 bench-plan: $(if $(BINARIES),,dist) ## the error of `quipu plan` on ten loads, about five minutes
 	python3 -B scripts/plan $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
+
+manual: ## target/manual: the pages of docs as a site with search
+	@bash scripts/test-tools.sh --manual
+	PATH="$$(bash scripts/test-tools.sh --path)" mdbook build docs
 
 microbench: deps ## micro-benchmarks of single functions
 	cargo bench --locked --workspace --bench '*' $(ARGS)

@@ -3,37 +3,38 @@
 
 # Name, seconds on two cores, and a pattern of the paths whose change selects the suite. A suite
 # whose seconds are `full` compiles a whole node or downloads a stream processor, so only --full or
-# its name runs it.
+# its name runs it. The order is by what a failure would cost: the first suites get the time.
 readonly SUITES=(
-  "console          120  ^(node/(console|gateway|http)|client/(scenes|typescript))/"
-  "openapi           90  ^node/(gateway|http)/"
-  "client-packages  100  ^client/(python|typescript)/"
-  "fuzz              90  ^(node/(fuzz|kafka|storage)/|lib/tls/|scripts/fuzz)"
-  "kafka-compare     30  ^(node/kafka|scripts/kafka)/"
-  "s3               130  ^(node/objects/|(node|scripts)/.*(archive|backup))"
-  "s3-faults        220  ^(node/objects/|(node|scripts)/.*(archive|backup))"
   "power-cuts       100  ^node/storage/"
+  "plans            280  ^(node/(raft|replica|service)|lib/rules|jepsen-style-tests)/"
+  "upgrade-0.3     full  -"
+  "upgrade-6e76ded6 full  -"
   "upgrade-acting   150  ^(node/(core|storage|replica)|cluster/src/upgrade)/"
-  "checkers          20  ^jepsen-style-tests/src/checkers/"
-  "rustdoc           90  ^(client|proto)/"
-  "kafka-tools       50  ^(node/kafka|scripts/clients)/"
-  "kafka-logins      50  ^(lib/tls|node/service/src/access|scripts/clients)/"
-  "kafka-connect     30  ^(node/kafka|scripts/clients)/"
-  "kafka-versions    60  ^(node/(kafka|(core|replica)/src/partition)|scripts/clients)/"
+  "s3               130  ^(node/objects/|(node|scripts)/.*(archive|backup|cleaner))"
+  "s3-faults        220  ^(node/objects/|(node|scripts)/.*(archive|backup|cleaner))"
+  "kafka-clients    540  ^((node/kafka|scripts/clients|examples)/|node/service/src/append)"
   "kafka-transactions 80  ^(node/(kafka/|.*transaction)|scripts/clients/)"
   "transaction-kills 220  ^(node/(kafka/|.*transaction)|scripts/clients/)"
-  "kafka-migration  110  ^(docs/migrating.md|scripts/kafka/)"
-  "plans            280  ^(node/(raft|replica)|jepsen-style-tests)/"
-  "zoo              420  ^jepsen-style-tests/src/|zoo.rs$"
-  "kafka-clients    540  ^(node/kafka|scripts/clients|examples)/"
+  "kafka-versions    60  ^(node/(kafka|(core|replica)/src/partition)|scripts/clients)/"
+  "kafka-compare     30  ^(node/kafka|scripts/kafka)/"
+  "kafka-connect     30  ^(node/kafka|scripts/clients)/"
   "kafka-streams   full  -"
   "kafka-flink     full  -"
+  "kafka-logins      50  ^(lib/tls|node/service/src/access|scripts/clients)/"
+  "kafka-tools       50  ^(node/kafka|scripts/clients)/"
+  "kafka-migration  110  ^(docs/migrating.md|scripts/kafka/)"
+  "fuzz              90  ^(node/(fuzz|kafka|storage)/|lib/tls/|scripts/fuzz)"
+  "zoo              420  ^jepsen-style-tests/src/|zoo.rs$"
+  "checkers          20  ^jepsen-style-tests/src/checkers/"
+  "strict-sim      full  -"
   "package         full  -"
   "upgrade-0.1     full  -"
   "upgrade-0.2     full  -"
   "upgrade-5619c34 full  -"
-  "upgrade-6e76ded6 full  -"
-  "strict-sim      full  -"
+  "client-packages  100  ^client/(python|typescript)/"
+  "openapi           90  ^node/(gateway|http)/"
+  "console          120  ^(node/(console|gateway|http)|client/(scenes|typescript))/"
+  "rustdoc           90  ^(client|proto)/"
 )
 readonly SUITE_NAMES=("${SUITES[@]%% *}" sql)
 
@@ -189,12 +190,14 @@ suite_upgrade_acting() {
 
 suite_upgrade_0_1() { upgrade_from 0.1; }
 suite_upgrade_0_2() { upgrade_from 0.2; }
+suite_upgrade_0_3() { upgrade_from 0.3; }
 suite_upgrade_5619c34() { upgrade_from 5619c34; }
 
 # The first build with a backup and a tier.
 suite_upgrade_6e76ded6() {
   local old
   old=$(bash scripts/old-release.sh 6e76ded6)
+  upgrade --from "$old"
   python_suite scripts/backup "$BIN" upgrade --from "$(dirname "$old")"
 }
 

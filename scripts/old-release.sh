@@ -16,14 +16,16 @@ fail() {
 }
 
 programs=(quipud)
-# docs/compatibility.md says the same.
+# docs/formats/levels.md says the same.
 case $RELEASE in
   0.1) commit=cf7e042 ;;
   0.2) commit=5a9fa51 ;;
   5619c34) commit=5619c34 ;;
+  # The last commit of level 5. The one that set the version does not compile.
+  0.3) commit=78a0121f ;;
   # Its test also runs the old command line, which lies beside the node.
   6e76ded6) commit=6e76ded6 programs+=(quipu) ;;
-  *) fail "no release '$RELEASE' is recorded; there are 0.1, 0.2, 5619c34 and 6e76ded6" ;;
+  *) fail "no release '$RELEASE' is recorded; there are 0.1, 0.2, 5619c34, 0.3 and 6e76ded6" ;;
 esac
 
 readonly commit programs
