@@ -7,6 +7,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+mod manual;
 mod map;
 mod packages;
 mod release;
@@ -40,7 +41,8 @@ fn every_file_is_tidy() {
 
 fn check_file(path: &str, text: &str, problems: &mut Vec<String>) {
     let mut report = |line: usize, what: &str| problems.push(format!("{path}:{line}: {what}"));
-    if path.ends_with(".md") {
+    // In mdBook's contents, each title begins a part.
+    if path.ends_with(".md") && path != "docs/SUMMARY.md" {
         check_one_title(text, &mut report);
     }
     if path.ends_with(".rs") {

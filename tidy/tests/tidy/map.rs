@@ -17,7 +17,7 @@ const FILE_ENDINGS: [&str; 8] =
     [".rs", ".md", ".proto", ".toml", ".sh", ".txt", ".yaml", ".service"];
 
 /// The files with this ending, and what is in them.
-fn texts(files: &[String], ending: &str) -> Vec<(String, String)> {
+pub(super) fn texts(files: &[String], ending: &str) -> Vec<(String, String)> {
     let chosen = files.iter().filter(|path| path.ends_with(ending) && *path != "CHANGELOG.md");
     let read = |path: &String| fs::read_to_string(repository_root().join(path)).ok();
     chosen.filter_map(|path| Some((path.clone(), read(path)?))).collect()
@@ -94,25 +94,33 @@ fn dead_links(
 ) -> Vec<String> {
     let folder = Path::new(page).parent().expect("a page is in a folder");
     let mut dead = Vec::new();
-    for (number, line) in super::numbered(&without_code(text)) {
-        let targets = line.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
-        for (target, _) in targets.filter(|(target, _)| !target.contains("://")) {
-            let (file, heading) = target.split_once('#').unwrap_or((target, ""));
-            let file = if file.is_empty() { page.to_owned() } else { resolved(folder, file) };
-            let has_heading = || {
-                let text = pages.get(&file).map(|text| without_code(text)).unwrap_or_default();
-                text.lines().any(|line| line.starts_with('#') && anchor(line) == heading)
-            };
-            if !known.contains(&file) || !heading.is_empty() && !has_heading() {
-                dead.push(format!("{page}:{number}: {target}"));
-            }
+    for (number, target) in link_targets(text) {
+        let (file, heading) = target.split_once('#').unwrap_or((&target, ""));
+        let file = if file.is_empty() { page.to_owned() } else { resolved(folder, file) };
+        let has_heading = || {
+            let text = pages.get(&file).map(|text| without_code(text)).unwrap_or_default();
+            text.lines().any(|line| line.starts_with('#') && anchor(line) == heading)
+        };
+        if !known.contains(&file) || !heading.is_empty() && !has_heading() {
+            dead.push(format!("{page}:{number}: {target}"));
         }
     }
     dead
 }
 
+/// The targets of a page's links within the repository, with the numbers of their lines.
+pub(super) fn link_targets(text: &str) -> Vec<(usize, String)> {
+    let mut found = Vec::new();
+    for (number, line) in super::numbered(&without_code(text)) {
+        let links = line.split("](").skip(1).filter_map(|rest| rest.split_once(')'));
+        let targets = links.map(|(target, _)| target).filter(|target| !target.contains("://"));
+        found.extend(targets.map(|target| (number, target.to_owned())));
+    }
+    found
+}
+
 /// A relative path from `folder`, as one from the root.
-fn resolved(folder: &Path, relative: &str) -> String {
+pub(super) fn resolved(folder: &Path, relative: &str) -> String {
     let mut path = folder.to_owned();
     for part in relative.split('/') {
         match part {

@@ -54,7 +54,7 @@ fn the_commands_on_pages_work_and_print_what_is_shown() {
     let sandbox = Sandbox::new(None);
     run_marked(&sandbox, "");
 
-    // The README's search and its Rust example are not disturbed by the other pages.
+    // The search and the Rust example of start.md are not disturbed by the other pages.
     sandbox.succeed("quipu cluster up");
     let found = sandbox.succeed("quipu get 13b17c6a-4a4b-5c72-af24-415fea12ec96 -o json");
     assert_eq!(found.lines().count(), 1, "{found}");

@@ -1,4 +1,4 @@
-//! A verbatim copy of the Rust example in README.md, to check that it compiles and works.
+//! A verbatim copy of the Rust example in docs/start.md, to check that it compiles and works.
 
 use std::sync::OnceLock;
 
