@@ -10,7 +10,8 @@ groups:
           summary: "{{ $labels.instance }} does not answer; `quipu cluster health` shows what that affects"
 
       - alert: QuipuMajorityLost
-        expr: (max(quipu_peers_alive) + 1) * 2 <= count(up{job="quipu"})
+        # With all nodes down, there is no quipu_peers_alive.
+        expr: (max(quipu_peers_alive + 1) or vector(0)) * 2 <= count(up{job="quipu"})
         for: 30s
         labels: { severity: critical }
         annotations:

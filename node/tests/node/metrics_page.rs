@@ -89,8 +89,8 @@ fn the_alert_rules_use_only_existing_metrics_and_error_codes() {
     }
 }
 
-/// A promtool test on synthetic series: the majority alert fires with two of three nodes down, and
-/// not with one.
+/// A promtool test on synthetic series: the majority alert fires with two of three nodes down or
+/// with all, and not with one.
 const RULE_TESTS: &str = r#"
 rule_files: [alerts.yaml]
 evaluation_interval: 15s
@@ -105,6 +105,16 @@ tests:
       - { eval_time: 4m, alertname: QuipuMajorityLost, exp_alerts: [] }
       - { eval_time: 4m, alertname: QuipuNodeCutOff, exp_alerts: [] }
       - eval_time: 8m
+        alertname: QuipuMajorityLost
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "no node reaches a majority of the nodes, so appends wait"
+  - interval: 15s
+    input_series:
+      - { series: 'up{job="quipu", instance="a"}', values: "0x8" }
+    alert_rule_test:
+      - eval_time: 1m
         alertname: QuipuMajorityLost
         exp_alerts:
           - exp_labels: { severity: critical }
