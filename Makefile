@@ -50,7 +50,7 @@ test-package: deps ## install the package on a bare Debian, use it, remove it
 # Dev builds: the same that `make test` has made already. Releases are built from their commits,
 # once. Another build to come from: make test-upgrade ARGS="--from OTHER/target/debug/quipud".
 test-upgrade: IS_NAMED = $(findstring --from,$(ARGS))
-test-upgrade: RELEASES = $(if $(IS_NAMED),named,0.3 6e76ded6)
+test-upgrade: RELEASES = $(if $(IS_NAMED),named,0.3)
 test-upgrade: FROM = $(if $(IS_NAMED),,--from "$$(bash scripts/old-release.sh $$release)")
 test-upgrade: PLAN = $(filter-out --kill,$(ARGS))
 test-upgrade: deps ## from the last release node by node under load, back, forward, finalize

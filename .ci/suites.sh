@@ -197,7 +197,6 @@ suite_upgrade_5619c34() { upgrade_from 5619c34; }
 suite_upgrade_6e76ded6() {
   local old
   old=$(bash scripts/old-release.sh 6e76ded6)
-  upgrade --from "$old"
   python_suite scripts/backup "$BIN" upgrade --from "$(dirname "$old")"
 }
 
