@@ -42,7 +42,7 @@ impl Causes {
 
     /// Takes the next command of a coordinator, with the table after it.
     pub(crate) fn note_command(&mut self, at: Place, command: &GroupCommand, table: &GroupTable) {
-        if let GroupCommand::Stage(stage) = command {
+        if let GroupCommand::Stage(stage) = command.unbound() {
             self.note(stage.transaction.clone(), None, at);
         }
         let GroupCommand::Transactions { commands, .. } = command else { return };

@@ -400,8 +400,14 @@ fn topics(
 
 /// The commands that give a coordinator's groups their offsets of these topics.
 fn commits(table: &GroupTable, topics: &[TopicPlan], at_ms: u64) -> Vec<Bytes> {
+    // The table may still have the offsets of a deleted topic of the same name.
+    let has_offsets = |plan: &&TopicPlan| {
+        let name = plan.topic.parse::<TopicName>().ok();
+        let bound = name.and_then(|name| table.incarnations().get(&name));
+        bound.zip(plan.partitions.first()).is_none_or(|(bound, first)| bound.0 == first.group)
+    };
     let names: BTreeMap<&str, (TopicName, usize)> =
-        BTreeMap::from_iter(topics.iter().filter_map(|it| {
+        BTreeMap::from_iter(topics.iter().filter(has_offsets).filter_map(|it| {
             Some((it.topic.as_str(), (it.new_name.parse().ok()?, it.partitions.len())))
         }));
     let mut commits = Vec::new();

@@ -67,7 +67,8 @@ pub const LEVELS: &[LevelNotes] = &[
         level: FeatureLevel(10),
         release: "0.4",
         adds: "restores in one step, rehearsals, ancestors of topics, records that return from the \
-               object store, a new backup after a loss",
+               object store, a new backup after a loss, group offsets that are bound to their \
+               topic",
     },
 ];
 
@@ -160,6 +161,8 @@ impl FeatureLevel {
     pub const RENAMED_CONDITIONS: FeatureLevel = FeatureLevel(10);
     /// A topic may have `copies.of`, and an erasure finds a copy by the key of its original.
     pub const COPIES: FeatureLevel = FeatureLevel(10);
+    /// Group offsets are bound to one incarnation of their topic.
+    pub const INCARNATIONS: FeatureLevel = FeatureLevel(10);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -4,19 +4,18 @@ use bytes::Bytes;
 
 use super::assignor::Assignor;
 use super::classic::{ClassicCommand, CommitAsClassic};
-use super::commit::KafkaFields;
+use super::commit::{CommitOffsets, KafkaFields};
 use super::deletion::DeleteOffsets;
 use super::expiry::ExpireOffsets;
 use super::heartbeat::{Heartbeat, TopicUpdate};
+use super::incarnations::BoundCommit;
 use super::kafka::KafkaHeartbeat;
 use super::leave::{ExpireMembers, LeaveGroup};
 use super::pending::StageOffsets;
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
-use crate::ids::{Generation, GroupName, MemberId, TopicName};
-use crate::limits::{
-    COMMIT_OFFSETS_MAX, ENTRY_BYTES_MAX, OFFSET_METADATA_BYTES_MAX, TRANSACTION_COMMANDS_MAX,
-};
+use crate::ids::{GroupId, GroupName, TopicName};
+use crate::limits::{ENTRY_BYTES_MAX, TRANSACTION_COMMANDS_MAX};
 use crate::stamp;
 use crate::time::EntryTime;
 use crate::transactions::Command;
@@ -43,11 +42,9 @@ const KIND_TRANSACTIONS: u8 = 37;
 const KIND_STAGE: u8 = 38;
 /// Wraps a commit.
 const KIND_RESTORE: u8 = 39;
-
-/// The smallest encoded offset: no metadata, and a one-letter topic name.
-const OFFSET_BYTES_MIN: usize = 4 + 1 + 4 + 8 + 1;
-/// The [`KafkaFields`] of one offset.
-const KAFKA_FIELDS_BYTES_MAX: usize = 1 + 4 + 1 + 8;
+/// Wraps any command that commits offsets.
+const KIND_BOUND: u8 = 40;
+const KIND_FORGET_INCARNATION: u8 = 41;
 
 /// A command of a coordinator group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,41 +95,15 @@ pub enum GroupCommand {
     Stage(StageOffsets),
     /// Sets the offsets of topics that don't serve yet, whether the group has members or not.
     Restore(CommitOffsets),
-}
-
-/// Offsets that one group commits together.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CommitOffsets {
-    pub group: GroupName,
-    /// At most [`COMMIT_OFFSETS_MAX`]. If a partition appears twice, the later offset wins.
-    pub offsets: Vec<OffsetCommit>,
-    /// The member that commits; `None` in a group that has no members.
-    pub committer: Option<Committer>,
-    /// An explicit reset, which may move offsets backwards.
-    pub reset: bool,
-    /// The leader's clock when it proposed the command.
-    pub time: EntryTime,
-}
-
-/// The identity that a member sends with a commit.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Committer {
-    pub member: MemberId,
-    /// The last generation that the member received.
-    pub generation: Generation,
-}
-
-/// How far a group has consumed one partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct OffsetCommit {
-    pub topic: TopicName,
-    pub partition: u32,
-    /// The next offset to consume; 0 if `kafka` has a negative one.
-    pub offset: u64,
-    /// Free text of the committer, at most [`OFFSET_METADATA_BYTES_MAX`].
-    pub metadata: Option<String>,
-    /// Must be the default before [`FeatureLevel::KAFKA_OFFSETS`].
-    pub kafka: KafkaFields,
+    /// A commit of any kind, from [`FeatureLevel::INCARNATIONS`] on.
+    Bound(BoundCommit),
+    /// Replaces `ForgetTopic` from that level on. Has no effect on the offsets of another
+    /// incarnation.
+    ForgetIncarnation {
+        topic: TopicName,
+        /// `None` for offsets that are not bound.
+        first_group: Option<GroupId>,
+    },
 }
 
 impl GroupCommand {
@@ -147,15 +118,19 @@ impl GroupCommand {
     pub fn encode(&self) -> Bytes {
         let mut writer = Writer::default();
         writer.u8(VERSION);
+        self.write_with_kafka_fields(&mut writer);
+        writer.finish()
+    }
+
+    fn write_with_kafka_fields(&self, writer: &mut Writer) {
         let kafka_commit = self.commit_with_kafka_fields();
         if kafka_commit.is_some() {
             writer.u8(KIND_KAFKA_COMMIT);
         }
-        self.write(&mut writer);
+        self.write(writer);
         for offset in kafka_commit.iter().flat_map(|commit| &commit.offsets) {
-            offset.kafka.write(&mut writer);
+            offset.kafka.write(writer);
         }
-        writer.finish()
     }
 
     /// Appends kind and content.
@@ -163,7 +138,8 @@ impl GroupCommand {
         match self {
             GroupCommand::Commit(commit) => {
                 assert_eq!(commit.check(), Ok(()));
-                commit.write(writer);
+                writer.u8(commit.committer.as_ref().map_or(KIND_COMMIT, |_| KIND_COMMIT_BY_MEMBER));
+                commit.write_body(commit.committer.as_ref(), writer);
             }
             GroupCommand::Delete { group } => {
                 writer.u8(KIND_DELETE);
@@ -231,6 +207,16 @@ impl GroupCommand {
                 writer.u8(KIND_RESTORE);
                 writer.bytes(&GroupCommand::Commit(commit.clone()).encode());
             }
+            GroupCommand::Bound(bound) => {
+                writer.u8(KIND_BOUND);
+                bound.write_topics(writer);
+                bound.command.write_with_kafka_fields(writer);
+            }
+            GroupCommand::ForgetIncarnation { topic, first_group } => {
+                writer.u8(KIND_FORGET_INCARNATION);
+                topic.write(writer);
+                writer.option(*first_group, |writer, group| group.write(writer));
+            }
         }
     }
 
@@ -247,6 +233,9 @@ impl GroupCommand {
             | GroupCommand::DeleteOffsets(_)
             | GroupCommand::KafkaHeartbeat(_) => FeatureLevel::KAFKA,
             GroupCommand::Restore(_) => FeatureLevel::BACKUP_RECORD,
+            GroupCommand::Bound(_) | GroupCommand::ForgetIncarnation { .. } => {
+                FeatureLevel::INCARNATIONS
+            }
             GroupCommand::TopicsRead { .. } => FeatureLevel::TOPICS_GROW,
             GroupCommand::Transactions { commands, .. }
                 if commands.iter().any(Command::forgets) =>
@@ -272,12 +261,28 @@ impl GroupCommand {
         let mut reader = Reader::new("group command", stamp::split(payload).1);
         reader.version(VERSION)?;
         let command = match reader.u8()? {
-            KIND_RESTORE => GroupCommand::read_restore(&mut reader)?,
-            KIND_KAFKA_COMMIT => GroupCommand::read_kafka_commit(&mut reader)?,
-            kind => GroupCommand::read(kind, &mut reader)?,
+            KIND_BOUND => GroupCommand::read_bound(&mut reader)?,
+            kind => GroupCommand::read_unbound(kind, &mut reader)?,
         };
         reader.finish()?;
         Ok(command)
+    }
+
+    fn read_bound(reader: &mut Reader) -> Result<GroupCommand, DecodeError> {
+        let topics = BoundCommit::read_topics(reader)?;
+        let command = Box::new(GroupCommand::read_unbound(reader.u8()?, reader)?);
+        match command.commit() {
+            Some(_) => Ok(GroupCommand::Bound(BoundCommit { topics, command })),
+            None => Err(reader.invalid("topics without a commit")),
+        }
+    }
+
+    fn read_unbound(kind: u8, reader: &mut Reader) -> Result<GroupCommand, DecodeError> {
+        match kind {
+            KIND_RESTORE => GroupCommand::read_restore(reader),
+            KIND_KAFKA_COMMIT => GroupCommand::read_kafka_commit(reader),
+            kind => GroupCommand::read(kind, reader),
+        }
     }
 
     fn read(kind: u8, reader: &mut Reader) -> Result<GroupCommand, DecodeError> {
@@ -285,6 +290,10 @@ impl GroupCommand {
             KIND_COMMIT => GroupCommand::Commit(CommitOffsets::read(reader, false)?),
             KIND_DELETE => GroupCommand::Delete { group: GroupName::read(reader)? },
             KIND_FORGET_TOPIC => GroupCommand::ForgetTopic { topic: TopicName::read(reader)? },
+            KIND_FORGET_INCARNATION => GroupCommand::ForgetIncarnation {
+                topic: TopicName::read(reader)?,
+                first_group: reader.option(GroupId::read)?,
+            },
             KIND_COMMIT_BY_MEMBER => GroupCommand::Commit(CommitOffsets::read(reader, true)?),
             KIND_HEARTBEAT => GroupCommand::Heartbeat(Heartbeat::read(reader)?),
             KIND_KAFKA_HEARTBEAT => {
@@ -349,7 +358,9 @@ impl GroupCommand {
             GroupCommand::Commit(commit) | GroupCommand::Restore(commit) => commit.time,
             GroupCommand::Delete { .. }
             | GroupCommand::DeleteOffsets(_)
-            | GroupCommand::ForgetTopic { .. } => EntryTime::default(),
+            | GroupCommand::ForgetTopic { .. }
+            | GroupCommand::ForgetIncarnation { .. } => EntryTime::default(),
+            GroupCommand::Bound(bound) => bound.command.time(),
             GroupCommand::Heartbeat(heartbeat) => heartbeat.time,
             GroupCommand::KafkaHeartbeat(heartbeat) => heartbeat.time,
             GroupCommand::Leave(leave) => leave.time,
@@ -363,6 +374,29 @@ impl GroupCommand {
         }
     }
 
+    /// The command inside a bound commit, or else this one.
+    #[must_use]
+    pub fn unbound(&self) -> &GroupCommand {
+        match self {
+            GroupCommand::Bound(bound) => &bound.command,
+            other => other,
+        }
+    }
+
+    /// The offsets that the command commits, stages or restores.
+    #[must_use]
+    pub fn commit(&self) -> Option<&CommitOffsets> {
+        match self.unbound() {
+            GroupCommand::Commit(commit)
+            | GroupCommand::Restore(commit)
+            | GroupCommand::Stage(StageOffsets { commit, .. })
+            | GroupCommand::Classic(ClassicCommand::Commit(CommitAsClassic { commit, .. })) => {
+                Some(commit)
+            }
+            _ => None,
+        }
+    }
+
     /// The commit in this command, if it needs [`KIND_KAFKA_COMMIT`].
     fn commit_with_kafka_fields(&self) -> Option<&CommitOffsets> {
         let (GroupCommand::Commit(commit)
@@ -371,79 +405,5 @@ impl GroupCommand {
             return None;
         };
         commit.has_kafka_fields().then_some(commit)
-    }
-}
-
-impl CommitOffsets {
-    /// An upper bound on the size of the encoded command.
-    pub(super) fn encoded_bytes(&self) -> usize {
-        let commit_bytes = |commit: &OffsetCommit| {
-            let metadata_bytes = commit.metadata.as_ref().map_or(0, String::len);
-            OFFSET_BYTES_MIN + 4 + commit.topic.as_str().len() + metadata_bytes
-        };
-        let offset_bytes: usize = self.offsets.iter().map(commit_bytes).sum();
-        let committer = self.committer.as_ref();
-        let committer_bytes =
-            committer.map_or(0, |committer| 4 + committer.member.as_str().len() + 8);
-        let kafka_bytes = if self.has_kafka_fields() {
-            1 + KAFKA_FIELDS_BYTES_MAX * self.offsets.len()
-        } else {
-            0
-        };
-        19 + self.group.as_str().len() + committer_bytes + offset_bytes + kafka_bytes
-    }
-
-    fn has_kafka_fields(&self) -> bool {
-        self.offsets.iter().any(|offset| offset.kafka != KafkaFields::default())
-    }
-
-    fn write(&self, writer: &mut Writer) {
-        writer.u8(self.committer.as_ref().map_or(KIND_COMMIT, |_| KIND_COMMIT_BY_MEMBER));
-        self.write_body(self.committer.as_ref(), writer);
-    }
-
-    /// Appends the commit without its kind.
-    pub(super) fn write_body(&self, committer: Option<&Committer>, writer: &mut Writer) {
-        writer.u64(self.time.0);
-        writer.bool(self.reset);
-        self.group.write(writer);
-        if let Some(Committer { member, generation }) = committer {
-            member.write(writer);
-            generation.write(writer);
-        }
-        writer.count(self.offsets.len());
-        for commit in &self.offsets {
-            commit.topic.write(writer);
-            writer.u32(commit.partition);
-            writer.u64(commit.offset);
-            writer.option(commit.metadata.as_deref(), Writer::text);
-        }
-    }
-
-    /// Reads what `write_body` wrote, with a committer or without.
-    pub(super) fn read(reader: &mut Reader, by_member: bool) -> Result<CommitOffsets, DecodeError> {
-        let time = EntryTime(reader.u64()?);
-        let reset = reader.bool()?;
-        let group = GroupName::read(reader)?;
-        let committer = if by_member {
-            Some(Committer {
-                member: MemberId::read(reader)?,
-                generation: Generation::read(reader)?,
-            })
-        } else {
-            None
-        };
-        let count = reader.count(COMMIT_OFFSETS_MAX, OFFSET_BYTES_MIN)?;
-        let mut offsets = Vec::with_capacity(count);
-        for _ in 0..count {
-            offsets.push(OffsetCommit {
-                topic: TopicName::read(reader)?,
-                partition: reader.u32()?,
-                offset: reader.u64()?,
-                metadata: reader.option(|reader| reader.text(OFFSET_METADATA_BYTES_MAX))?,
-                kafka: KafkaFields::default(),
-            });
-        }
-        Ok(CommitOffsets { group, offsets, committer, reset, time })
     }
 }

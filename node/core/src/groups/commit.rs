@@ -1,9 +1,10 @@
-//! Committed group offsets: who may commit them, and the check that they don't move backwards.
+//! Commits of group offsets: their encoding, who may commit, and the check that offsets don't move
+//! backwards.
 
 use super::pending::Offsets;
-use super::{CommitOffsets, GroupOutcome, GroupTable, OffsetCommit};
+use super::{GroupOutcome, GroupTable};
 use crate::codec::{DecodeError, Reader, Writer};
-use crate::ids::{GroupName, TopicName};
+use crate::ids::{Generation, GroupName, MemberId, TopicName};
 use crate::limits::{
     COMMIT_BYTES_MAX, COMMIT_OFFSETS_MAX, GROUP_TABLE_BYTES_MAX, OFFSET_METADATA_BYTES_MAX,
 };
@@ -12,6 +13,45 @@ use crate::zoo::{self, Bug};
 
 /// The fixed overhead of an offset in the table's size accounting.
 const OFFSET_BYTES: usize = 64;
+/// The smallest encoded offset: no metadata, and a one-letter topic name.
+const OFFSET_BYTES_MIN: usize = 4 + 1 + 4 + 8 + 1;
+/// The [`KafkaFields`] of one offset.
+const KAFKA_FIELDS_BYTES_MAX: usize = 1 + 4 + 1 + 8;
+
+/// Offsets that one group commits together.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CommitOffsets {
+    pub group: GroupName,
+    /// At most [`COMMIT_OFFSETS_MAX`]. If a partition appears twice, the later offset wins.
+    pub offsets: Vec<OffsetCommit>,
+    /// The member that commits; `None` in a group that has no members.
+    pub committer: Option<Committer>,
+    /// An explicit reset, which may move offsets backwards.
+    pub reset: bool,
+    /// The leader's clock when it proposed the command.
+    pub time: EntryTime,
+}
+
+/// The identity that a member sends with a commit.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Committer {
+    pub member: MemberId,
+    /// The last generation that the member received.
+    pub generation: Generation,
+}
+
+/// How far a group has consumed one partition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OffsetCommit {
+    pub topic: TopicName,
+    pub partition: u32,
+    /// The next offset to consume; 0 if `kafka` has a negative one.
+    pub offset: u64,
+    /// Free text of the committer, at most [`OFFSET_METADATA_BYTES_MAX`].
+    pub metadata: Option<String>,
+    /// Must be the default before [`FeatureLevel::KAFKA_OFFSETS`].
+    pub kafka: KafkaFields,
+}
 
 /// How far a group has consumed one partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -88,6 +128,73 @@ impl CommitOffsets {
         }
         let bytes = self.encoded_bytes();
         if bytes > COMMIT_BYTES_MAX { Err(InvalidCommitError::TooLarge { bytes }) } else { Ok(()) }
+    }
+
+    /// An upper bound on the size of the encoded command.
+    fn encoded_bytes(&self) -> usize {
+        let commit_bytes = |commit: &OffsetCommit| {
+            let metadata_bytes = commit.metadata.as_ref().map_or(0, String::len);
+            OFFSET_BYTES_MIN + 4 + commit.topic.as_str().len() + metadata_bytes
+        };
+        let offset_bytes: usize = self.offsets.iter().map(commit_bytes).sum();
+        let committer = self.committer.as_ref();
+        let committer_bytes =
+            committer.map_or(0, |committer| 4 + committer.member.as_str().len() + 8);
+        let kafka_bytes = if self.has_kafka_fields() {
+            1 + KAFKA_FIELDS_BYTES_MAX * self.offsets.len()
+        } else {
+            0
+        };
+        19 + self.group.as_str().len() + committer_bytes + offset_bytes + kafka_bytes
+    }
+
+    pub(super) fn has_kafka_fields(&self) -> bool {
+        self.offsets.iter().any(|offset| offset.kafka != KafkaFields::default())
+    }
+
+    /// Appends the commit without its kind.
+    pub(super) fn write_body(&self, committer: Option<&Committer>, writer: &mut Writer) {
+        writer.u64(self.time.0);
+        writer.bool(self.reset);
+        self.group.write(writer);
+        if let Some(Committer { member, generation }) = committer {
+            member.write(writer);
+            generation.write(writer);
+        }
+        writer.count(self.offsets.len());
+        for commit in &self.offsets {
+            commit.topic.write(writer);
+            writer.u32(commit.partition);
+            writer.u64(commit.offset);
+            writer.option(commit.metadata.as_deref(), Writer::text);
+        }
+    }
+
+    /// Reads what `write_body` wrote, with a committer or without.
+    pub(super) fn read(reader: &mut Reader, by_member: bool) -> Result<CommitOffsets, DecodeError> {
+        let time = EntryTime(reader.u64()?);
+        let reset = reader.bool()?;
+        let group = GroupName::read(reader)?;
+        let committer = if by_member {
+            Some(Committer {
+                member: MemberId::read(reader)?,
+                generation: Generation::read(reader)?,
+            })
+        } else {
+            None
+        };
+        let count = reader.count(COMMIT_OFFSETS_MAX, OFFSET_BYTES_MIN)?;
+        let mut offsets = Vec::with_capacity(count);
+        for _ in 0..count {
+            offsets.push(OffsetCommit {
+                topic: TopicName::read(reader)?,
+                partition: reader.u32()?,
+                offset: reader.u64()?,
+                metadata: reader.option(|reader| reader.text(OFFSET_METADATA_BYTES_MAX))?,
+                kafka: KafkaFields::default(),
+            });
+        }
+        Ok(CommitOffsets { group, offsets, committer, reset, time })
     }
 }
 

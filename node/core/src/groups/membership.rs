@@ -357,6 +357,10 @@ impl GroupTable {
 
     /// Handles a re-created topic: deletes the old offsets of the groups that it is assigned in.
     fn forget_recreated_topic(&mut self, topic: &TopicName) {
+        // Bound offsets may be those of the new topic, and are deleted by their incarnation.
+        if self.incarnations.contains_key(topic) {
+            return;
+        }
         for group in self
             .groups
             .values_mut()

@@ -10,7 +10,7 @@
 //!
 //! - here: the table, its queries, and the deletion of groups;
 //! - `commit`: group offsets; `deletion`: deleting some of them; `expiry`: unused groups;
-//! - `pending`: offsets in a transaction;
+//! - `pending`: offsets in a transaction; `incarnations`: which topic of a name has the offsets;
 //! - `membership`: joins, heartbeats, leaves, expiry of members, topic updates;
 //! - `heartbeat`: the heartbeat command; `consumer_group`: one group's members and partitions;
 //! - [`kafka`]: KIP-848 consumers, which follow the same rules;
@@ -26,6 +26,7 @@ mod consumer_group;
 mod deletion;
 mod expiry;
 mod heartbeat;
+mod incarnations;
 pub mod kafka;
 mod leave;
 mod membership;
@@ -41,9 +42,11 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use self::classic::{ClassicGeneration, ClassicGroup};
-pub use self::command::{CommitOffsets, Committer, GroupCommand, OffsetCommit};
+pub use self::command::GroupCommand;
 use self::commit::offset_bytes;
-pub use self::commit::{GroupOffset, InvalidCommitError, KafkaFields};
+pub use self::commit::{
+    CommitOffsets, Committer, GroupOffset, InvalidCommitError, KafkaFields, OffsetCommit,
+};
 pub use self::consumer_group::{
     ConsumerGroup, GroupMember, MemberPartitions, MemberProfile, Ownership, PartitionAssignment,
     TopicPartitions,
@@ -51,6 +54,7 @@ pub use self::consumer_group::{
 pub use self::deletion::{DeleteOffsets, MembersSeen};
 pub use self::expiry::{ExpireOffsets, GroupType};
 pub use self::heartbeat::{Heartbeat, InvalidHeartbeatError, TopicFact, TopicUpdate};
+pub use self::incarnations::{BoundCommit, Incarnation};
 pub use self::leave::{ExpireMembers, LeaveGroup};
 use self::membership::topic_bytes;
 pub use self::membership::{HeartbeatChange, HeartbeatResult};
@@ -98,12 +102,14 @@ pub struct GroupTable {
     metadata_index: u64,
     /// The metadata of the topics that groups use.
     topics: BTreeMap<TopicName, TopicFact>,
+    /// The first Raft group of the topic that the offsets under each name are bound to.
+    incarnations: BTreeMap<TopicName, GroupId>,
     /// The highest generation that a classic group ever had.
     classic_last: ClassicGeneration,
     /// A command of [`FeatureLevel::KAFKA_OFFSETS`] was applied. Since then the table keeps each
     /// group's `last_type` and `empty_since`; before, they have their defaults.
     tracks_usage: bool,
-    /// The accounted size of the table, derived from `groups` and `topics`.
+    /// The accounted size of the table, derived from `groups`, `topics` and `incarnations`.
     bytes: usize,
     transactions: TransactionTable,
     pending: PendingOffsets,
@@ -134,12 +140,23 @@ impl GroupTable {
         if command.known_since() >= FeatureLevel::KAFKA_OFFSETS {
             self.begin_tracking_usage();
         }
+        self.execute(command)
+    }
+
+    fn execute(&mut self, command: &GroupCommand) -> GroupOutcome {
         match command {
             GroupCommand::Commit(commit) => self.commit(commit),
+            GroupCommand::Bound(bound) => self.commit_bound(bound),
             GroupCommand::Restore(commit) => self.store_offsets(commit, true),
             GroupCommand::Delete { group } => self.delete(group),
             GroupCommand::DeleteOffsets(delete) => self.delete_offsets(delete),
-            GroupCommand::ForgetTopic { topic } => self.forget_topic(topic),
+            GroupCommand::ForgetTopic { topic } => {
+                self.withdraw_topic(topic);
+                self.delete_offsets_of(topic)
+            }
+            GroupCommand::ForgetIncarnation { topic, first_group } => {
+                self.forget_incarnation(topic, *first_group)
+            }
             GroupCommand::Heartbeat(heartbeat) => self.heartbeat(heartbeat),
             GroupCommand::KafkaHeartbeat(heartbeat) => self.kafka_heartbeat(heartbeat),
             GroupCommand::Leave(leave) => self.leave(leave),
@@ -332,11 +349,10 @@ impl GroupTable {
         GroupOutcome::Deleted
     }
 
-    fn forget_topic(&mut self, topic: &TopicName) -> GroupOutcome {
-        self.withdraw_topic(topic);
+    fn delete_offsets_of(&mut self, topic: &TopicName) -> GroupOutcome {
         self.pending.delete(|_, key| key.0 == *topic);
         let mut offsets = 0;
-        let mut freed = 0;
+        let mut freed = self.incarnations.remove(topic).map_or(0, |_| topic_bytes(topic));
         for group in self.groups.values_mut() {
             group.offsets.retain(|key, offset| {
                 let keep = key.0 != *topic;
@@ -369,7 +385,8 @@ impl GroupTable {
 
     /// Recomputes the accounted size of the table.
     fn compute_bytes(&self) -> usize {
-        let topics: usize = self.topics.keys().map(topic_bytes).sum();
+        let topics: usize =
+            self.topics.keys().chain(self.incarnations.keys()).map(topic_bytes).sum();
         let group_bytes = |(name, group): (&GroupName, &Group)| name.as_str().len() + group.bytes();
         topics + self.groups.iter().map(group_bytes).sum::<usize>()
     }

@@ -34,6 +34,10 @@ pub enum GroupOutcome {
     TopicForgotten {
         offsets: usize,
     },
+    /// The commit was rejected: its topic was deleted, and may have been created again.
+    TopicGone {
+        topic: TopicName,
+    },
     /// The heartbeat was accepted.
     HeartbeatAccepted {
         /// The member's current generation.

@@ -17,7 +17,7 @@ use super::kafka::KafkaMember;
 use super::{Group, GroupOffset, GroupTable, GroupType, KafkaFields, PendingOffsets};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
-use crate::ids::{Generation, GroupName, MemberId, TopicName};
+use crate::ids::{Generation, GroupId, GroupName, MemberId, TopicName};
 use crate::limits::{
     GROUP_MEMBERS_MAX, GROUP_TABLE_ROWS_MAX, OFFSET_METADATA_BYTES_MAX, TOPIC_PARTITIONS_MAX,
 };
@@ -36,6 +36,8 @@ const KAFKA_VERSION: u8 = 3;
 pub(super) const USAGE_VERSION: u8 = 4;
 /// Adds transactions and pending offsets.
 const TRANSACTIONS_VERSION: u8 = 5;
+/// Adds the incarnations of topics.
+const INCARNATIONS_VERSION: u8 = 6;
 
 /// A member's flags: it has left temporarily; the state of a KIP-848 consumer follows; that
 /// consumer requests the range assignor.
@@ -84,13 +86,20 @@ impl GroupTable {
             self.transactions.write(&mut writer);
             self.pending.write(&mut writer);
         }
+        if version >= INCARNATIONS_VERSION {
+            writer.count(self.incarnations.len());
+            for (topic, first_group) in &self.incarnations {
+                topic.write(&mut writer);
+                first_group.write(&mut writer);
+            }
+        }
         writer.finish_with_checksum()
     }
 
     /// Reads what [`GroupTable::encode_snapshot`] wrote.
     pub fn decode_snapshot(bytes: Bytes) -> Result<GroupTable, DecodeError> {
-        let known = |version: &u8| (OFFSETS_VERSION..=TRANSACTIONS_VERSION).contains(version);
-        let version = bytes.first().copied().filter(known).unwrap_or(TRANSACTIONS_VERSION);
+        let known = |version: &u8| (OFFSETS_VERSION..=INCARNATIONS_VERSION).contains(version);
+        let version = bytes.first().copied().filter(known).unwrap_or(INCARNATIONS_VERSION);
         let mut reader = Reader::with_checksum("group snapshot", version, bytes)?;
         let mut table = GroupTable {
             applied: RaftPosition::read_option(&mut reader)?,
@@ -140,6 +149,14 @@ impl GroupTable {
             table.transactions = TransactionTable::read(&mut reader)?;
             table.pending = PendingOffsets::read(&mut reader)?;
         }
+        if version >= INCARNATIONS_VERSION {
+            for _ in 0..reader.count(GROUP_TABLE_ROWS_MAX, 4 + 1 + 4)? {
+                let topic = TopicName::read(&mut reader)?;
+                if table.incarnations.insert(topic, GroupId::read(&mut reader)?).is_some() {
+                    return Err(reader.invalid("two incarnations of one topic"));
+                }
+            }
+        }
         if table.version() != version {
             return Err(reader.invalid("a table that an older version could tell"));
         }
@@ -153,7 +170,9 @@ impl GroupTable {
         let had_members = self.generation_last != Generation::default()
             || self.metadata_index != 0
             || !self.topics.is_empty();
-        if self.transactions != TransactionTable::default()
+        if !self.incarnations.is_empty() {
+            INCARNATIONS_VERSION
+        } else if self.transactions != TransactionTable::default()
             || self.pending != PendingOffsets::default()
         {
             TRANSACTIONS_VERSION
@@ -172,6 +191,7 @@ impl GroupTable {
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self.version() {
+            INCARNATIONS_VERSION => FeatureLevel::INCARNATIONS,
             TRANSACTIONS_VERSION => FeatureLevel::TRANSACTIONS,
             USAGE_VERSION => FeatureLevel::KAFKA_OFFSETS,
             KAFKA_VERSION => FeatureLevel::KAFKA,

@@ -3,9 +3,11 @@
 //! - `sessions`: members' heartbeats and session expiry.
 //! - `classic`: Kafka's classic protocol. `kafka`: KIP-848 consumers.
 //! - `patterns`: subscriptions by regular expression.
-//! - `expiry`: deletes unused groups. `recreated`: discards offsets of recreated topics.
+//! - `expiry`: deletes unused groups. `deleted_topics`: deletes the offsets of deleted topics.
+//! - `recreated`: detects recreated topics for offsets that are not bound to an incarnation.
 
 mod classic;
+mod deleted_topics;
 mod expiry;
 mod kafka;
 mod patterns;
@@ -13,25 +15,22 @@ mod pending;
 mod recreated;
 mod sessions;
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
-
 use futures::FutureExt as _;
+use futures::future::try_join;
 use node_core::features::FeatureLevel;
-use node_core::groups::{CommitOffsets, DeleteOffsets, GroupCommand, GroupOutcome, GroupTable};
-use node_core::ids::{GroupId, GroupName, TopicName};
-use node_core::metadata::MetadataState;
+use node_core::groups::{
+    BoundCommit, CommitOffsets, DeleteOffsets, GroupCommand, GroupOutcome, GroupTable,
+};
+use node_core::ids::{GroupId, GroupName};
 use node_core::time::EntryTime;
 use node_core::zoo::{self, Bug};
 use tokio::time::Instant;
 
 pub use self::classic::LeaderClassicGroup;
 pub use self::kafka::{KafkaHeartbeatRequest, LeaderConsumerGroup};
-use self::recreated::Commits;
 pub(super) use self::recreated::Recreated;
 pub use self::sessions::{Assignment, GroupSessions};
 use super::{ClusterNode, Replica};
-use crate::tables::Shared;
 use node_raft::{Applied, RaftGroupError};
 use node_runtime::limits;
 
@@ -95,21 +94,65 @@ impl ClusterNode {
         let replica = self.registry.replica(coordinator);
         let replica = replica.ok_or(CoordinatorError::NotHere { coordinator })?;
         replica.activity().touch();
-        self.track_usage(&replica, deadline).boxed().await?;
-        if zoo::is(Bug::CommitFromMemory) && matches!(command, GroupCommand::Commit(_)) {
-            return replica.raft().propose(command.encode()).await.map_or_else(
-                |failure| Err(failure.into()),
-                |_proposed| Ok(GroupOutcome::Committed),
-            );
+        let outcome = match command.commit() {
+            Some(_) => self.execute_commit(&replica, command, deadline).boxed().await?,
+            None => self.execute_in(&replica, &command, deadline).await?,
+        };
+        self.warn_if_full(coordinator, group, &outcome);
+        Ok(outcome)
+    }
+
+    /// Binds a commit to the topics that this node knows on its arrival, and acknowledges it only
+    /// if they were still current. Offsets of a deleted topic would be discarded.
+    async fn execute_commit(
+        &self,
+        replica: &Replica,
+        command: GroupCommand,
+        deadline: Instant,
+    ) -> Result<GroupOutcome, RaftGroupError> {
+        let metadata = self.metadata();
+        let recreated = self.recreated_topics(replica.local_replica().group);
+        let mut offsets = command.commit().into_iter().flat_map(|commit| &commit.offsets);
+        // The commit would be deleted with the old topic's offsets, or bind them to the new topic.
+        if offsets.any(|offset| recreated.contains(&offset.topic)) {
+            return Err(RaftGroupError::Busy);
+        }
+        if metadata.level() < FeatureLevel::INCARNATIONS {
+            return self.execute_in(replica, &command, deadline).await;
+        }
+        let command = match BoundCommit::new(&metadata, command) {
+            Ok(bound) => GroupCommand::Bound(bound),
+            Err(topic) => return Ok(GroupOutcome::TopicGone { topic }),
+        };
+        let fresh = self.fresh_metadata(deadline).map(Ok);
+        let (outcome, fresh) =
+            try_join(self.execute_in(replica, &command, deadline), fresh).await?;
+        let is_current = matches!(
+            (&command, fresh),
+            (GroupCommand::Bound(bound), Ok(fresh)) if bound.is_current(&fresh)
+        );
+        if outcome == GroupOutcome::Committed && !is_current {
+            return Err(RaftGroupError::OutcomeUnknown);
+        }
+        Ok(outcome)
+    }
+
+    async fn execute_in(
+        &self,
+        replica: &Replica,
+        command: &GroupCommand,
+        deadline: Instant,
+    ) -> Result<GroupOutcome, RaftGroupError> {
+        self.track_usage(replica, deadline).boxed().await?;
+        if zoo::is(Bug::CommitFromMemory) && matches!(command.unbound(), GroupCommand::Commit(_)) {
+            let _proposed = replica.raft().propose(command.encode()).await?;
+            return Ok(GroupOutcome::Committed);
         }
         let has_time = command.time() != EntryTime::default();
         let command = if has_time { command.encode() } else { self.with_time(command.encode()) };
         match replica.raft().execute(command, deadline).await? {
-            (Applied::Group(outcome), _) => {
-                self.warn_if_full(coordinator, group, &outcome);
-                Ok(outcome)
-            }
-            (other, _) => Err(RaftGroupError::unexpected_reply("coordinator", other).into()),
+            (Applied::Group(outcome), _) => Ok(outcome),
+            (other, _) => Err(RaftGroupError::unexpected_reply("coordinator", other)),
         }
     }
 
@@ -119,75 +162,6 @@ impl ClusterNode {
             Ok(())
         } else {
             Err(CoordinatorError::Level { needed })
-        }
-    }
-
-    /// Records the current topic ids to detect recreated topics. Runs on leaders and followers.
-    pub(super) fn track_recreated(&self, metadata: &MetadataState) {
-        let tables: Vec<_> = self
-            .registry
-            .all()
-            .iter()
-            .filter_map(|replica| Some((replica.local_replica().group, replica.groups()?.clone())))
-            .collect();
-        let commits = |topic: &TopicName| {
-            let of_table = |(coordinator, table): &(GroupId, Arc<Shared<GroupTable>>)| {
-                Commits::of(*coordinator, &table.read(), topic)
-            };
-            tables.iter().filter_map(of_table).collect()
-        };
-        self.recreated.lock().note(metadata, commits);
-    }
-
-    /// Recreated topics for which this coordinator replica still holds the old topic's offsets.
-    pub(super) fn recreated_in(&self, replica: &Replica) -> Vec<TopicName> {
-        let Some(table) = replica.groups() else { return Vec::new() };
-        let coordinator = replica.local_replica().group;
-        let metadata = self.metadata();
-        let mut recreated = self.recreated.lock();
-        let table = table.read();
-        recreated.note_table(&metadata, coordinator, &table);
-        recreated.stale_in(coordinator, &table)
-    }
-
-    /// Recreated topics whose old offsets this coordinator has yet to delete. Consumers must not
-    /// resume from those offsets meanwhile.
-    pub fn recreated_topics(&self, coordinator: GroupId) -> Vec<TopicName> {
-        let Some(replica) = self.registry.replica(coordinator) else { return Vec::new() };
-        let metadata = self.metadata();
-        // Tracking visits every topic, and one request can name many groups, so skip it if the
-        // metadata is unchanged.
-        if !self.recreated.lock().is_up_to_date(&metadata) {
-            self.track_recreated(&metadata);
-        }
-        self.recreated_in(&replica)
-    }
-
-    /// On a coordinator's leader, deletes the offsets of deleted topics, so that a new topic of the
-    /// same name does not inherit them. If that new topic exists already, offsets that a fast
-    /// consumer has committed for it are deleted too, and it consumes those records again.
-    pub(super) async fn forget_deleted_topics(&self, replica: &Replica) {
-        let Some(table) = replica.groups() else { return };
-        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
-        for topic in self.recreated_in(replica) {
-            let command = self.with_time(GroupCommand::ForgetTopic { topic }.encode());
-            if let Err(failure) = replica.raft().execute(command, deadline).await {
-                tracing::debug!(%failure, "offsets of an earlier topic stay for now");
-            }
-        }
-        let known = self.metadata();
-        let mut gone = topics_not_in(&known, &table.read());
-        if gone.is_empty() {
-            return;
-        }
-        // Fetch AFTER reading the table: stale metadata must not make a new topic look deleted.
-        let Ok(fresh) = self.fresh_metadata(deadline).await else { return };
-        gone.retain(|topic| fresh.any_topic(topic).is_none());
-        for topic in gone {
-            let command = self.with_time(GroupCommand::ForgetTopic { topic }.encode());
-            if let Err(failure) = replica.raft().execute(command, deadline).await {
-                tracing::debug!(%failure, "offsets of a deleted topic stay for now");
-            }
         }
     }
 
@@ -205,10 +179,4 @@ impl ClusterNode {
         let result = inspect(&table.read());
         Ok(result)
     }
-}
-
-fn topics_not_in(metadata: &MetadataState, table: &GroupTable) -> BTreeSet<TopicName> {
-    let groups = table.group_names().filter_map(|group| table.offsets(group));
-    let topics = groups.flat_map(|offsets| offsets.keys().map(|(topic, _)| topic));
-    topics.filter(|topic| metadata.any_topic(topic).is_none()).cloned().collect()
 }

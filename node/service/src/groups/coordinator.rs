@@ -120,6 +120,7 @@ pub(crate) fn of_outcome(group: &GroupName, outcome: &GroupOutcome) -> ApiError 
             );
             ApiError::regression(message, *committed)
         }
+        GroupOutcome::TopicGone { topic } => ApiError::unknown_topic(topic.as_str()),
         GroupOutcome::TableFull { limit_bytes } => table_full(group, *limit_bytes >> 20),
         GroupOutcome::TransactionEnded | GroupOutcome::OffsetsPending => {
             ApiError::overloaded(format!("a transaction of group {group} is ending; try again"))

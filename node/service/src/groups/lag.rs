@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use node_core::groups::GroupTable;
 use node_core::groups::classic::{ClassicGroup, ClassicMember};
 use node_core::ids::{GroupName, MemberId, TopicName};
+use node_core::metadata::MetadataState;
 use tokio::time::Instant;
 
 use node_replica::cluster_node::{ClusterNode, MeasuredPosition, PositionQuery};
@@ -45,10 +46,16 @@ pub(super) struct PartitionStates(BTreeMap<(TopicName, u32), PartitionState>);
 
 /// Collects the partitions that have a committed offset or that a member, alive or not, subscribes
 /// to.
-pub(super) fn states(table: &GroupTable, group: &GroupName) -> PartitionStates {
+pub(super) fn states(
+    table: &GroupTable,
+    metadata: &MetadataState,
+    group: &GroupName,
+) -> PartitionStates {
     let mut states: BTreeMap<(TopicName, u32), PartitionState> = BTreeMap::new();
     for (key, committed) in table.offsets(group).into_iter().flatten() {
-        states.entry(key.clone()).or_default().offset = committed.position();
+        if !table.has_other_incarnation(metadata, &key.0) {
+            states.entry(key.clone()).or_default().offset = committed.position();
+        }
     }
     for (classic, member) in members_of(table, group) {
         for (topic, partitions) in classic.assigned(member) {

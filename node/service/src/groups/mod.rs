@@ -30,6 +30,7 @@ use node_core::groups::{
     OffsetCommit,
 };
 use node_core::ids::{GroupId, GroupName, NodeLabel, TopicName};
+use node_core::metadata::MetadataState;
 use node_core::time::EntryTime;
 use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
@@ -228,7 +229,8 @@ pub async fn fetch_stable_offsets(
         let metadata = route::fresh_metadata(&cluster_node, deadline).await?;
         loop {
             let recreated_topics = cluster_node.recreated_topics(coordinator);
-            let read = |table: &GroupTable| offsets_of(table, &group, partitions.as_deref());
+            let read =
+                |table: &GroupTable| offsets_of(table, &metadata, &group, partitions.as_deref());
             let read = cluster_node.read_stable_offsets(
                 (coordinator, &group),
                 &is_wanted,
@@ -265,12 +267,13 @@ pub async fn describe(
         let cluster_node = ctx.cluster_node()?;
         let Describe { group, with_lag } = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
+        let metadata = cluster_node.metadata();
         let (offsets, consumer_group, classic, states) =
             read_coordinator(&cluster_node, &group, |table| {
-                let states = with_lag.then(|| lag::states(table, &group));
+                let states = with_lag.then(|| lag::states(table, &metadata, &group));
                 let classic = table.classic(&group).cloned();
                 (
-                    offsets_of(table, &group, None),
+                    offsets_of(table, &metadata, &group, None),
                     table.consumer_group(&group).cloned(),
                     classic,
                     states,
@@ -332,21 +335,23 @@ fn topics_of(consumer_group: &ConsumerGroup) -> impl Iterator<Item = &TopicName>
     consumer_group.members().values().flat_map(|member| &member.profile.topics)
 }
 
-/// Returns a group's offsets of the `wanted` partitions, or of all. `None` if all are wanted and
-/// the group does not exist.
+/// Returns a group's offsets of the `wanted` partitions, or of all, except those of an earlier topic
+/// of the same name. `None` if all are wanted and the group does not exist.
 fn offsets_of(
     table: &GroupTable,
+    metadata: &MetadataState,
     group: &GroupName,
     wanted: Option<&[(TopicName, Vec<u32>)]>,
 ) -> Option<Vec<Committed>> {
-    let committed = |topic: &TopicName, partition, at: &GroupOffset| Committed {
-        topic: topic.clone(),
-        partition,
-        at: at.clone(),
+    let committed = |topic: &TopicName, partition, at: &GroupOffset| {
+        let is_current = !table.has_other_incarnation(metadata, topic);
+        is_current.then(|| Committed { topic: topic.clone(), partition, at: at.clone() })
     };
     let Some(wanted) = wanted else {
         let all = table.offsets(group)?.iter();
-        return Some(all.map(|((topic, number), at)| committed(topic, *number, at)).collect());
+        return Some(
+            all.filter_map(|((topic, number), at)| committed(topic, *number, at)).collect(),
+        );
     };
     let mut found = Vec::new();
     let mut answered = BTreeSet::new();
@@ -354,7 +359,7 @@ fn offsets_of(
         for number in numbers {
             let at = table.offset(group, topic, *number);
             let at = at.filter(|_| answered.insert((topic, *number)));
-            found.extend(at.map(|at| committed(topic, *number, at)));
+            found.extend(at.and_then(|at| committed(topic, *number, at)));
         }
     }
     Some(found)

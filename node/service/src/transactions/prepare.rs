@@ -56,18 +56,30 @@ pub fn prepare_here(
         let positions = Positions { commit: stage.commit.clone(), groups };
         let (group, deadline) =
             (&positions.commit.group, Instant::now() + limits::TRANSACTION_CALL_WITHIN);
+        // The offsets are bound to the topics that this leader knows, so it must not lag.
+        check_topics(node, &positions, deadline).await?;
         let outcome = node.stage_offsets(stage, deadline).await;
         let outcome = outcome.map_err(|failure| group_error(node, group, failure, deadline))?;
         // AFTER staging: if this leader sees a deletion only later, it discards the offsets then.
-        if positions.check_topics(&node.metadata()).is_err() {
-            let fresh = route::fresh_metadata(node, deadline).await;
-            positions.check_topics(&*fresh.map_err(|_| ApiError::too_late("the append"))?)?;
-        }
+        check_topics(node, &positions, deadline).await?;
         match outcome {
             GroupOutcome::Committed => Ok(PrepareResponse::default()),
             refused => Err(of_outcome(group, &refused)),
         }
     })
+}
+
+/// Rejects offsets of a topic that was deleted since the append arrived.
+async fn check_topics(
+    node: &ClusterNode,
+    positions: &Positions,
+    deadline: Instant,
+) -> ApiResult<()> {
+    if positions.check_topics(&node.metadata()).is_ok() {
+        return Ok(());
+    }
+    let fresh = route::fresh_metadata(node, deadline).await;
+    positions.check_topics(&*fresh.map_err(|_| ApiError::too_late("the append"))?)
 }
 
 async fn prepare_part(

@@ -128,6 +128,7 @@ async fn send(nodes: &[TestNode], request: Request) -> Reply {
 async fn members_of_a_classic_group_join_and_survive_a_coordinator_failover() {
     let root = tempfile::tempdir().expect("a directory");
     let mut nodes = three_nodes(root.path()).await;
+    create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     let mut a = Client::new("a");
     let mut b = Client::new("b");
     let (joined_a, joined_b) = tokio::join!(a.join(&nodes), b.join(&nodes));

@@ -65,10 +65,8 @@ async fn a_recreated_topic_does_not_inherit_committed_offsets() {
     };
     create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
     for round in 0..5 {
+        commit(&nodes, &group, 5).await;
         until("the offset everywhere", async || {
-            // After a leader change, the coordinator may delete the previous topic's offsets once
-            // more.
-            commit(&nodes, &group, 5).await;
             nodes.iter().all(|node| committed(node) == Some(Some(5))).then_some(())
         })
         .await;
@@ -83,6 +81,23 @@ async fn a_recreated_topic_does_not_inherit_committed_offsets() {
             nodes.iter().all(|node| committed(node) == Some(None)).then_some(())
         })
         .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_commit_right_after_a_recreation_is_kept() {
+    let root = tempfile::tempdir().expect("a directory");
+    let nodes = three_nodes(root.path()).await;
+    let group: GroupName = "billing".parse().expect("a name");
+    // Each offset is lower than the one before, which only a new topic allows.
+    for offset in (1..=5).rev() {
+        create_topic(&nodes[0], "t", 1, TopicConfig::default()).await;
+        commit(&nodes, &group, offset).await;
+        for node in &nodes {
+            let fetched = fetched_offsets(node, &group).await;
+            assert_eq!(Vec::from_iter(fetched.iter().map(|at| at.offset)), [offset]);
+        }
+        delete_topic(&nodes[0], "t").await.expect("it is deleted");
     }
 }
 

@@ -1,8 +1,9 @@
 //! The formats of groups from feature level 5 on.
 
 use node_core::groups::assignor::Assignor;
-use node_core::groups::{ExpireOffsets, KafkaFields};
+use node_core::groups::{BoundCommit, ExpireOffsets, Incarnation, KafkaFields};
 
+use super::events::is_golden;
 use super::*;
 
 #[test]
@@ -35,4 +36,21 @@ fn a_kafka_commit_wraps_only_commits_that_need_it() {
         let wrapped = [&[1, 34][..], &golden(name)[1..], fields].concat();
         assert!(GroupCommand::decode(wrapped.into()).is_err(), "{name}");
     }
+}
+
+#[test]
+fn bound_offsets_have_their_golden_bytes_and_need_level_10() {
+    let incarnation = Incarnation { first_group: GroupId(1_000), id: topic_id() };
+    let command = Box::new(GroupCommand::Commit(commit()));
+    let bound =
+        GroupCommand::Bound(BoundCommit { topics: [(topic(), incarnation)].into(), command });
+    let first_group = Some(incarnation.first_group);
+    let forget = GroupCommand::ForgetIncarnation { topic: topic(), first_group };
+    for (name, command) in [("bound-commit", &bound), ("forget-incarnation", &forget)] {
+        is_golden(name, &command.encode());
+        assert_eq!(command.known_since(), FeatureLevel(10));
+    }
+    let mut table = GroupTable::default();
+    table.apply(at(0), &bound);
+    is_golden("groups-with-incarnations", &table.encode_snapshot());
 }

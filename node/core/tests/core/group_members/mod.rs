@@ -5,6 +5,7 @@ mod coordinator;
 mod deletion;
 mod expiry;
 mod growth;
+mod incarnations;
 mod kafka;
 mod limits;
 mod schedules;

@@ -1,11 +1,11 @@
 //! Detects topics that were deleted and recreated under the same name, so that consumers of the new
 //! topic do not resume from the old one's offsets. Pure.
 //!
-//! Committed offsets refer to a topic by name, so the table alone cannot show a quick recreation.
-//! Each node therefore remembers the topic ids that it has seen. When an id changes, the offsets
-//! committed until then are stale until they are deleted from the table. Every replica tracks this,
-//! since any of them may become the leader. A node that was down learns of the change from the
-//! table, which has the old id until the leader has deleted the offsets.
+//! Offsets that were committed before feature level 10 refer to a topic by name alone, so the table
+//! cannot show a quick recreation. Each node therefore remembers the topic ids that it has seen.
+//! When an id changes, the offsets committed until then are stale until they are deleted from the
+//! table. Every replica tracks this, since any of them may become the leader. A node that was down
+//! learns of the change from the table, which has the old id until the leader has deleted them.
 
 use std::collections::BTreeMap;
 
@@ -142,14 +142,16 @@ impl Recreated {
     }
 }
 
-/// When each offset of a topic was committed, or added to a transaction that is still open.
+/// When each unbound offset of a topic was committed, or added to a transaction that is still open.
 fn commits_of<'a>(
     table: &'a GroupTable,
     topic: &'a TopicName,
 ) -> impl Iterator<Item = EntryTime> + 'a {
     let groups = table.group_names().filter_map(|group| table.offsets(group));
     let all = groups.chain(table.pending_commits().iter().map(|pending| &pending.offsets));
-    let of_topic = all.flatten().filter(move |((name, _), _)| name == topic);
+    let is_unbound = !table.incarnations().contains_key(topic);
+    let of_topic =
+        all.take_while(move |_| is_unbound).flatten().filter(move |((name, _), _)| name == topic);
     of_topic.map(|(_, offset)| offset.committed_at)
 }
 

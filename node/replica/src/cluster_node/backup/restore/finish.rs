@@ -227,6 +227,7 @@ impl ClusterNode {
             GroupOutcome::Committed => Ok(()),
             GroupOutcome::Regression { .. } => Err(refused("it has committed later ones")),
             GroupOutcome::TableFull { .. } => Err(refused("its coordinator is full")),
+            GroupOutcome::TopicGone { topic } => Err(failed(format!("{topic} is not known yet"))),
             _ => Err(refused("it has members")),
         }
     }
