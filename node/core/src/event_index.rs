@@ -6,7 +6,7 @@
 //! RocksDB row per posting would cost several times the disk space and work, and retention could
 //! not delete such rows by range.
 //!
-//! The index is not replicated: each replica builds its own (`node/replica/src/partition/events`).
+//! The index is not replicated: each replica builds its own (`node/partition/src/events`).
 
 use std::ops::Range;
 

@@ -17,7 +17,7 @@ use quipu_event::{Attribute, Event};
 
 use crate::error::Converted as _;
 use crate::session::{Session, Topic, concurrently};
-use node_replica::partition::Partition;
+use node_partition::Partition;
 use node_runtime::env::random_uuid;
 use node_service::ApiResult;
 use node_service::access::Meter;

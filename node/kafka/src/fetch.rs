@@ -33,7 +33,7 @@ use super::follower_fetch::Reader;
 use super::read_ahead::{FetchPosition, ReadAhead};
 use super::read_replica::ReadReplica;
 use super::{errors, follower_fetch, read_replica};
-use node_replica::partition::Partition;
+use node_partition::Partition;
 use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::access::{self, Meter, Operation};

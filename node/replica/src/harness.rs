@@ -8,7 +8,7 @@ use node_core::groups::GroupTable;
 use node_core::ids::GroupId;
 use node_core::partition::CheckpointLimits;
 
-use crate::partition::PartitionMachine;
+use node_partition::PartitionMachine;
 use crate::tables::TableMachine;
 pub use node_raft::harness::{Appended, HarnessEntry, ReplicaHarness};
 use node_storage::Engine;

@@ -1,7 +1,7 @@
 //! Access to the Raft state and the partitions on a disk, for the simulator's checkers.
 
 use crate::cluster_node::LocalReplica;
-pub use crate::partition::PartitionMachine;
+pub use node_partition::PartitionMachine;
 pub use node_raft::StateMachine;
 pub use node_raft::probe::{DiskEntry, DiskReplica, DiskVote, LiveReplica, entry};
 use node_storage::{Engine, StorageError, manifest};

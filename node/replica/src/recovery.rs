@@ -17,7 +17,7 @@ use node_core::partition::LogCommand;
 use node_core::position::RaftPosition;
 
 use crate::cluster_node::{LocalReplica, ReplicaKind};
-use crate::partition::PartitionMachine;
+use node_partition::PartitionMachine;
 use node_raft::ReplicaNode;
 use node_raft::offline::{self, LogEnd};
 use node_storage::entry::{EntryKind, StoredEntry};

@@ -22,8 +22,8 @@ use super::{ApiResult, KeyVersion, RequestContext, deadline, keys, route};
 use crate::access::{self, Meter, Operation};
 use crate::transactions::{Scope, TransactionalWrite};
 use node_replica::cluster_node::ClusterNode;
-pub use node_replica::partition::Appended;
-use node_replica::partition::{AppendError, NewAppend, Partition, Ticket};
+pub use node_partition::Appended;
+use node_partition::{AppendError, NewAppend, Partition, Ticket};
 use node_runtime::limits;
 use node_runtime::metrics::{InFlight, Metrics};
 

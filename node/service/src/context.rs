@@ -12,7 +12,7 @@ use crate::acceptor::Acceptor;
 use crate::transactions::Horizons;
 use node_replica::bootstrap::ClusterBootstrap;
 use node_replica::cluster_node::{ClusterNode, NodeContext};
-use node_replica::partition::ReadMemory;
+use node_partition::ReadMemory;
 use node_runtime::env::Clock;
 use node_runtime::limits;
 

@@ -10,7 +10,7 @@ use quipu_proto::v1::ErrorCode;
 
 use super::error::ApiError;
 use super::validate::Rules;
-use node_replica::partition::{EventRules, Partition};
+use node_partition::{EventRules, Partition};
 use node_runtime::limits;
 
 /// Returns the id hashes that are stored with the batch. `None` unless the topic has `ids=unique`.

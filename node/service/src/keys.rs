@@ -15,7 +15,7 @@ use quipu_proto::v1::ErrorCode;
 
 use super::error::ApiError;
 use super::validate::Rules;
-use node_replica::partition::decode;
+use node_partition::decode;
 use node_runtime::limits;
 
 /// A key and its version: the number of records it ever had in its partition, 0 if it had none.

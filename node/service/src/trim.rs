@@ -8,7 +8,7 @@ use super::error::ApiError;
 use super::names::TopicPartition;
 use super::{ApiResult, RequestContext, route};
 use crate::access::{self, Operation};
-use node_replica::partition::{ReadError, TrimError};
+use node_partition::{ReadError, TrimError};
 use node_runtime::limits;
 
 /// A request to trim a partition.

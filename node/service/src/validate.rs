@@ -15,7 +15,7 @@ use quipu_batch::{BatchError, BatchHeader, Compression, DECOMPRESSED_BYTES_MAX, 
 use super::error::{ApiError, Detail};
 use super::names::TopicPartition;
 use super::{KeyVersion, ids, keys};
-use node_replica::partition::{EventRules, Partition, decode};
+use node_partition::{EventRules, Partition, decode};
 use node_runtime::limits;
 
 /// Kafka's timestamp of a record that has none.

@@ -12,7 +12,7 @@ use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
 use super::ClusterNode;
-use crate::partition::Partition;
+use node_partition::Partition;
 use node_runtime::limits;
 
 /// A consumer's position in a partition.

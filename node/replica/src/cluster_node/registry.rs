@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::local_replica::LocalReplica;
 use super::replica::{OpenError, Opener, Replica};
-use crate::partition::Partition;
+use node_partition::Partition;
 use node_raft::{ServeError, serve_stored_entry};
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;

@@ -15,7 +15,7 @@ use node_core::ids::{ClusterId, GroupId};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
-use crate::findings::Findings;
+use node_partition::findings::Findings;
 use node_raft::peer::{PURGED, PeerError, PeerLink, Peers};
 use node_raft::{EntrySource, entry_for_repair};
 use node_runtime::limits;

@@ -5,7 +5,7 @@ use node_core::topic_config::TopicConfig;
 use node_schemas::SchemaRegistry;
 
 use super::ClusterNode;
-use crate::partition::{EventRules, Partition};
+use node_partition::{EventRules, Partition};
 
 impl ClusterNode {
     /// Reads the metadata itself: an older copy from a caller would undo a later change, and each

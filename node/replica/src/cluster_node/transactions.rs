@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{ClusterNode, CoordinatorError};
-use crate::partition::Partition;
+use node_partition::Partition;
 use node_raft::{RaftGroupError, Role};
 use node_runtime::limits;
 

@@ -23,7 +23,7 @@ use node_core::zoo::{self, Bug};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
-use crate::archive::Archive;
+use node_partition::archive::Archive;
 use node_raft::{Applied, AppliedRows, StateMachine, StateSnapshot};
 use node_runtime::limits;
 use node_storage::{Engine, WriteBatch, keys, row};

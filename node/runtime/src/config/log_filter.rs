@@ -7,7 +7,7 @@ use tracing_subscriber::filter::{LevelFilter, ParseError};
 
 /// Crate names that may appear in a filter without a level, which enables all their events. Any
 /// other bare word is a typo: `EnvFilter` would treat it as a module name and log nothing.
-const CRATES: [&str; 25] = [
+const CRATES: [&str; 27] = [
     "axum",
     "h2",
     "hyper",
@@ -19,6 +19,8 @@ const CRATES: [&str; 25] = [
     "node_grpc",
     "node_http",
     "node_kafka",
+    "node_liveness",
+    "node_partition",
     "node_raft",
     "node_replica",
     "node_runtime",
@@ -37,7 +39,7 @@ const CRATES: [&str; 25] = [
 
 /// Module paths that existing filters may name, and the current path of each. `node` alone needs no
 /// entry: `EnvFilter` matches targets by prefix.
-const MOVED_MODULES: [(&str, &str); 20] = [
+const MOVED_MODULES: [(&str, &str); 24] = [
     ("node::config", "node_runtime::config"),
     ("node::edge", "node_grpc"),
     ("node::env", "node_runtime::env"),
@@ -59,7 +61,15 @@ const MOVED_MODULES: [(&str, &str); 20] = [
     ("node::service", "node_service"),
     ("node::storage", "node_storage"),
     ("node::tables", "node_replica::tables"),
+    // AFTER the entries that lead to these paths.
+    ("node_replica::archive", "node_partition::archive"),
+    ("node_replica::linearize", "node_liveness::linearize"),
+    ("node_replica::liveness", "node_liveness"),
+    ("node_replica::partition", "node_partition"),
 ];
+
+/// Crates that a directive for all of `node_replica` selects too, as it did before they were split.
+const PARTS_OF_REPLICA: [&str; 2] = ["node_liveness", "node_partition"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogFilterError {
@@ -94,12 +104,21 @@ pub fn log_filter(level: &str) -> Result<EnvFilter, LogFilterError> {
     }
     let level =
         MOVED_MODULES.iter().fold(level.to_owned(), |level, (old, new)| level.replace(old, new));
+    let level = with_parts_of_replica(&level);
     if level.contains("openraft") || level.trim() == "off" {
         return Ok(EnvFilter::builder().parse(level)?);
     }
     let most = if level.trim() == "error" { "error" } else { "warn" };
     let left_out = LEFT_OUT.join(",");
     Ok(EnvFilter::builder().parse(format!("openraft={most},{left_out},{level}"))?)
+}
+
+/// The added directives come first, so that one which names such a crate replaces them.
+fn with_parts_of_replica(filter: &str) -> String {
+    let rests = filter.split(',').filter_map(|word| word.trim().strip_prefix("node_replica"));
+    let rests = rests.filter(|rest| rest.is_empty() || rest.starts_with('='));
+    let added = rests.flat_map(|rest| PARTS_OF_REPLICA.map(|name| format!("{name}{rest},")));
+    added.chain([filter.to_owned()]).collect()
 }
 
 #[cfg(test)]
@@ -129,6 +148,16 @@ mod tests {
         let text = text.expect("well-formed").to_string();
         assert!(text.contains("node_storage::segments=debug"), "{text}");
         assert!(text.contains("node_grpc::peer_server=trace"), "{text}");
+    }
+
+    #[test]
+    fn a_filter_for_the_replica_crate_selects_the_crates_that_have_left_it() {
+        let text = filter("warn,node_replica=debug,node::liveness=trace").expect("well-formed");
+        let text = text.to_string();
+        for directive in ["node_replica=debug", "node_partition=debug", "node_liveness=trace"] {
+            assert!(text.contains(directive), "{text}");
+        }
+        assert!(!text.contains("node_liveness=debug"), "{text}");
     }
 
     #[test]

@@ -4,7 +4,7 @@ use futures::FutureExt as _;
 use node_core::metadata::Lineage;
 use quipu_proof::{Ancestor, Consistency, Proof};
 
-use node_replica::partition::{Partition, ProofQuery, ProveError};
+use node_partition::{Partition, ProofQuery, ProveError};
 
 /// Returns an unsigned proof with the ancestors of partition `number`.
 ///

@@ -27,7 +27,7 @@ use crate::error::ApiError;
 use crate::topics::{Repeat, propose};
 use crate::{ApiResult, RequestContext, names, route};
 use node_replica::cluster_node::ClusterNode;
-use node_replica::partition::{ProofQuery, ProveError};
+use node_partition::{ProofQuery, ProveError};
 use node_runtime::env::random_bytes;
 use node_runtime::limits;
 

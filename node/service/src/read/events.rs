@@ -12,8 +12,8 @@ use crate::access::Meter;
 use crate::error::ApiError;
 use crate::names::TopicPartition;
 use crate::{ApiResult, RequestContext, route};
-use node_replica::partition::FindQuery;
-pub use node_replica::partition::{Found, LeftOut, Picked, Selected};
+use node_partition::FindQuery;
+pub use node_partition::{Found, LeftOut, Picked, Selected};
 use node_runtime::limits;
 
 /// A search in the event index.

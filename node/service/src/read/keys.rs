@@ -10,8 +10,8 @@ use crate::access::Meter;
 use crate::error::ApiError;
 use crate::names::TopicPartition;
 use crate::{ApiResult, RequestContext, route};
-pub use node_replica::partition::{Backward, KeyList, KeyListCursor, KeyRead, RecordRef};
-use node_replica::partition::{ErasedVersion, KeyListQuery, KeyQuery};
+pub use node_partition::{Backward, KeyList, KeyListCursor, KeyRead, RecordRef};
+use node_partition::{ErasedVersion, KeyListQuery, KeyQuery};
 use node_runtime::limits;
 
 /// A request for the records of one key.

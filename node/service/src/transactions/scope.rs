@@ -18,7 +18,7 @@ use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext};
 use node_replica::cluster_node::ClusterNode;
-use node_replica::partition::Partition;
+use node_partition::Partition;
 
 /// A Kafka request that writes within a transaction.
 #[derive(Debug, Clone)]

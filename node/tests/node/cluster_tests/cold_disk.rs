@@ -6,7 +6,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::key_versions::append_at;
 use super::*;
-use node_replica::partition::{Isolation, OffsetPosition, OffsetQuery, Reservation};
+use node_partition::{Isolation, OffsetPosition, OffsetQuery, Reservation};
 use node_runtime::env::WorkClass;
 use node_storage::{Durability, Engine, KeyRange, KeyValue, ScanLimit, WriteBatch};
 

@@ -5,7 +5,7 @@ use quipu_proto::peer::v1 as pb;
 use super::*;
 use crate::kit::grpc::raft_client;
 use crate::kit::network::{NetworkFaults, cluster_with_faults};
-use node_replica::partition::Isolation;
+use node_partition::Isolation;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_group_elects_a_leader_if_its_first_candidate_dies_after_the_votes() {
@@ -155,6 +155,6 @@ async fn an_append_during_a_leadership_transfer_is_redirected_only_after_the_ele
     assert!(status.term > term && status.vote_committed, "{status:?}");
     assert_eq!(
         response,
-        Err(node_replica::partition::AppendError::NotLeader { leader: status.leader })
+        Err(node_partition::AppendError::NotLeader { leader: status.leader })
     );
 }

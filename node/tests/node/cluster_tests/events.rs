@@ -5,7 +5,7 @@ use node_core::topic_config::parse_changes;
 use quipu_batch::{Header, names};
 
 use super::*;
-use node_replica::partition::{FindQuery, Reservation};
+use node_partition::{FindQuery, Reservation};
 use node_service::append::Appended;
 use node_storage::{Durability, Engine, ScanLimit, WriteBatch};
 

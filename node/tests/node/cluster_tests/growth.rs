@@ -5,7 +5,7 @@ use node_core::partition::CheckpointLimits;
 use quipu_proto::v1::admin_client::AdminClient;
 
 use super::*;
-use node_replica::partition::{Isolation, ReadError, TrimError};
+use node_partition::{Isolation, ReadError, TrimError};
 
 async fn add_partitions(node: &TestNode, partitions: u32) -> Result<v1::TopicInfo, v1::Error> {
     let admin = AdminClient::connect(format!("http://{}", node.address)).await;

@@ -6,7 +6,7 @@ use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
 use super::damage::{cluster_on, damage, engines};
 use super::membership::wait_for_moves;
 use super::*;
-use node_replica::partition::{AppendError, KeyQuery, ReadError};
+use node_partition::{AppendError, KeyQuery, ReadError};
 use node_service::append::{Append, validate_and_enqueue};
 use node_service::names;
 use node_storage::Engine as _;
@@ -76,7 +76,7 @@ async fn read_key(
             deadline: deadline_in(10),
         };
         let read = partition
-            .read_key(query, &mut node_replica::partition::Reservation::unshared())
+            .read_key(query, &mut node_partition::Reservation::unshared())
             .await?;
         let batch = (!read.record_set.is_empty()).then(|| quipu_batch::decode(read.record_set));
         for record in batch.into_iter().flat_map(|records| records.expect("well-formed")) {

@@ -39,7 +39,7 @@ use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
 use node_raft::Role;
 use node_replica::cluster_node::ClusterNode;
-use node_replica::partition::{FetchQuery, Level, NewAppend, Partition};
+use node_partition::{FetchQuery, Level, NewAppend, Partition};
 use node_runtime::config::NodeConfig;
 use node_runtime::env::{Disk, Env};
 use node_runtime::version::Release;

@@ -3,7 +3,7 @@
 use std::pin::pin;
 
 use super::*;
-use node_replica::partition::Isolation;
+use node_partition::Isolation;
 
 /// Returns the output of `call` and the number of its wake-ups, including the one that completed
 /// it.

@@ -14,7 +14,7 @@ use tokio::sync::Semaphore;
 
 use super::uploads::is_restored;
 use crate::cluster_node::{ClusterNode, Replica};
-use crate::partition::Partition;
+use node_partition::Partition;
 use node_runtime::admission::Work;
 use node_runtime::env::{WorkClass, random_u64, run_blocking};
 use node_runtime::limits;

@@ -14,7 +14,7 @@ use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
 use super::{StepResult, refused};
-use crate::archive::MARKER;
+use node_partition::archive::MARKER;
 use crate::cluster_node::ClusterNode;
 use node_runtime::limits;
 

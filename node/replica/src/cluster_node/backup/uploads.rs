@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::bases::Need;
 use super::{StepResult, failed};
 use crate::cluster_node::{ClusterNode, Replica, ReplicaKind};
-use crate::partition::{Partition, PartitionView};
+use node_partition::{Partition, PartitionView};
 use node_raft::{LogCommandBytes, Role};
 use node_runtime::admission::Work;
 use node_runtime::env::{WorkClass, random_u64, run_blocking};

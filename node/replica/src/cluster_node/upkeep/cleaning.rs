@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::placement::Placement;
 use crate::cluster_node::ClusterNode;
-use crate::partition::{CleanError, CleanPolicy, Partition, PassKind};
+use node_partition::{CleanError, CleanPolicy, Partition, PassKind};
 use node_runtime::limits;
 
 impl ClusterNode {

@@ -8,7 +8,7 @@ use node_core::metadata::MetadataState;
 use node_core::topic_config::TopicConfig;
 use node_core::zoo::{self, Bug};
 
-use crate::partition::PartitionView;
+use node_partition::PartitionView;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Placement {

@@ -10,7 +10,7 @@ use quipu_proto::peer::v1 as pb;
 use tokio::time::{Instant, sleep_until};
 
 use crate::cluster_node::{ClusterNode, Replica};
-use crate::partition::{BatchReadError, ChainCheck, Partition};
+use node_partition::{BatchReadError, ChainCheck, Partition};
 use node_runtime::admission::{Permit, Work};
 use node_runtime::env::{WorkClass, run_blocking, run_in_place};
 use node_runtime::limits;

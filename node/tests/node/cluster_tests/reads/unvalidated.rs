@@ -4,7 +4,7 @@
 use quipu_cel::Filter;
 
 use super::super::*;
-use node_replica::partition::{
+use node_partition::{
     BatchReadError, Isolation, OffsetPosition, OffsetQuery, ReadError, Reservation,
 };
 use node_storage::{Durability, Engine as _, WriteBatch};

@@ -30,7 +30,7 @@ use uuid::Uuid;
 use super::source::folder_of;
 use crate::cluster_node::backup::{StepError, StepResult, failed, refused};
 use crate::cluster_node::{ClusterNode, LocalReplica, ReplicaKind};
-use crate::partition::{PartitionMachine, marker_batch};
+use node_partition::{PartitionMachine, marker_batch};
 use node_raft::{StateMachine as _, offline};
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;

@@ -1,0 +1,219 @@
+//! The cleaner: a partition's leader moves records into blocks, and leaves out those that are
+//! aborted, compacted or erased (docs/adr/0018-blocks.md). Followers only apply its commands.
+//!
+//! - `schedule`: whether a pass is due; `pass`: its steps; `key_map`: each key's newest offset.
+//! - `rewriter`: decides for each record, and builds the blocks; `expiry`: retention of blocks.
+//! - `pacer`: the pauses of a pass while clients append; `upload`: remote segments.
+//! - `mend`: checks and replaces those; `recall`: makes their blocks local again.
+
+mod expiry;
+mod key_map;
+mod mend;
+mod pacer;
+mod pass;
+mod recall;
+mod rewriter;
+mod schedule;
+mod upload;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use node_backup::BackupError;
+use node_core::ids::{NodeUuid, TopicId};
+use node_core::partition::retention::Retention;
+use node_core::partition::{CheckpointSummary, Clean, CleanStep, KeyDigest};
+use node_core::topic_config::{Compaction, TopicConfig};
+use node_objects::StoreError;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{BatchReadError, Partition, ReadError};
+use node_raft::{Applied, RaftGroupError};
+use node_runtime::limits;
+
+/// What the metadata asks of a partition's cleaner.
+#[derive(Debug, Clone)]
+pub struct CleanPolicy {
+    pub config: TopicConfig,
+    pub compaction: Option<Compaction>,
+    /// The last erasure that should wait no longer.
+    pub erasure_id_due: u64,
+    /// New blocks go to the object store.
+    pub uploads: bool,
+    /// The remote blocks must become local BEFORE any pass.
+    pub recalls: bool,
+    /// Of the entries that the object store has too.
+    pub local_retention: Retention,
+    pub backup_interval_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PassKind {
+    /// Seals the end of the log, and leaves the existing blocks alone.
+    Seal,
+    /// Also rewrites the blocks that lose records.
+    Full,
+}
+
+/// Why a pass has stopped. What it has replaced stays, and the next one goes on from there.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum CleanError {
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Batch(#[from] BatchReadError),
+    #[error(transparent)]
+    Raft(#[from] RaftGroupError),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error(transparent)]
+    Object(#[from] BackupError),
+    #[error("the backup does not have the newest entries yet")]
+    Backup,
+    #[error("the leader or the blocks have changed")]
+    Overtaken,
+    #[error("a replica is being copied")]
+    Transfer,
+    #[error("a replica's disk has no room for a copy of the records that stay")]
+    NoSpace,
+    #[error("the leader has no memory for a map of the keys")]
+    NoMemory,
+}
+
+/// What a replica remembers between passes.
+#[derive(Default)]
+pub(super) struct Cleaner {
+    /// Locked during a pass. Has the checkpoint of one that waits for a transaction to end.
+    begun: tokio::sync::Mutex<Option<Box<Begun>>>,
+    /// Of the last pass, with the time for the next one.
+    failure: Mutex<Option<Box<(CleanError, Instant)>>>,
+    /// Why the last job has failed that needs the store, until one has succeeded.
+    store_failure: Mutex<Option<Box<str>>>,
+    /// A proof waits for the records below this offset.
+    pub(super) wanted_end: AtomicU64,
+}
+
+/// Invariant: the checkpoint follows that erasure, and the entries of that generation.
+#[derive(Debug, Clone, Copy)]
+struct Begun {
+    checkpoint: CheckpointSummary,
+    generation: u64,
+    erasure_id: u64,
+}
+
+impl Partition {
+    /// Hides the records that these keys have so far. The erasures' ids must ascend.
+    pub async fn hide(
+        &self,
+        topic: TopicId,
+        keys: Vec<(u64, KeyDigest)>,
+    ) -> Result<(), CleanError> {
+        self.propose_clean(0, CleanStep::Erase { topic, keys }).await.map(drop)
+    }
+
+    /// Runs one pass, unless another one runs.
+    pub async fn clean(
+        self: &Arc<Self>,
+        kind: PassKind,
+        policy: &CleanPolicy,
+    ) -> Result<(), CleanError> {
+        let Ok(mut begun) = self.cleaner.begun.try_lock() else { return Ok(()) };
+        let began = Instant::now();
+        let result = Box::pin(pass::run(self, kind, policy, &mut begun)).await;
+        self.note_pass(&result, began);
+        result.inspect(|()| _ = self.context.metrics.cleaner_passes.inc())
+    }
+
+    /// Whether the last pass has failed too recently for another.
+    pub fn is_pausing(&self) -> bool {
+        self.cleaner.failure.lock().as_ref().is_some_and(|it| Instant::now() < it.1)
+    }
+
+    /// Takes the result of all that the cleaner does for this partition in one turn.
+    pub fn note_turn(&self, result: &Result<(), CleanError>) {
+        match result {
+            Ok(()) => *self.cleaner.store_failure.lock() = None,
+            Err(error @ (CleanError::Store(_) | CleanError::Object(_))) => {
+                *self.cleaner.store_failure.lock() = Some(error.to_string().into());
+            }
+            Err(_) => {}
+        }
+    }
+
+    /// Why its segments are not uploaded or not confirmed.
+    pub fn store_failure(&self) -> Option<String> {
+        self.cleaner.store_failure.lock().as_deref().map(str::to_owned)
+    }
+
+    fn note_pass(&self, result: &Result<(), CleanError>, began: Instant) {
+        use CleanError::{Batch, NoSpace, Object, Store};
+        let pause = match result {
+            Err(Batch(_) | NoSpace | Store(_) | Object(_)) => limits::CLEANER_RETRY_FACTOR,
+            _ => 0,
+        };
+        let again = Instant::now() + began.elapsed() * pause;
+        *self.cleaner.failure.lock() = result.clone().err().map(|error| Box::new((error, again)));
+    }
+
+    /// Keeps the blocks as they are until the result is dropped.
+    pub async fn pause_cleaner(&self) -> impl Drop + Send {
+        self.cleaner.begun.lock().await
+    }
+
+    /// The entries below may be purged. A gap in the backup is better than a full disk.
+    pub(super) fn purgeable_end(&self) -> u64 {
+        let is_disk_low = self.context.linearizer.liveness.any_disk_low();
+        if is_disk_low { u64::MAX } else { self.context.archive.purgeable_end(self.group()) }
+    }
+
+    /// Why the last pass of this leader has failed.
+    pub fn clean_failure(&self) -> Option<CleanError> {
+        self.cleaner.failure.lock().as_ref().filter(|_| self.leads()).map(|it| it.0.clone())
+    }
+
+    /// The last erasure whose records this replica has deleted from its store.
+    pub fn removed_erasure_id(&self) -> u64 {
+        let id = self.view().sealed.map_or(0, |sealed| sealed.last_pass.erased_id_last);
+        if self.unpurged().is_none() { id } else { 0 }
+    }
+
+    /// Returns the index of the step's entry.
+    async fn propose_clean(&self, generation: u64, step: CleanStep) -> Result<u64, CleanError> {
+        let command = Clean { time: self.stamp(self.context.clock.now_ms()), generation, step };
+        self.activity.touch();
+        match self.raft.execute(command.encode(), Instant::now() + limits::PROPOSAL_TIMEOUT).await?
+        {
+            (Applied::Cleaned(true), position) => Ok(position.index),
+            _ => Err(CleanError::Overtaken),
+        }
+    }
+
+    /// The last entry that no live follower still needs from this leader's log.
+    fn replicated_index(&self) -> u64 {
+        let status = self.raft.status();
+        let is_alive = |node: &NodeUuid| self.context.linearizer.liveness.is_alive(*node);
+        let live =
+            status.matched.iter().filter(|(id, _)| status.members.get(id).is_some_and(is_alive));
+        live.filter_map(|(_, matched)| *matched).min().unwrap_or(u64::MAX)
+    }
+
+    /// Fails if `bytes` don't fit on this disk, or any replica's disk has reached its reserve.
+    fn check_space(&self, bytes: u64) -> Result<(), CleanError> {
+        let (status, liveness) = (self.raft.status(), &self.context.linearizer.liveness);
+        let left = self.shared.blocks.space_left();
+        if left < bytes || liveness.disk_low(status.members.values().copied()) {
+            return Err(CleanError::NoSpace);
+        }
+        Ok(())
+    }
+
+    /// A transfer would begin again. A full disk is worse, because it stops all appends.
+    fn yield_to_transfer(&self) -> Result<(), CleanError> {
+        let waits = self.raft.purge_limit().is_some();
+        if waits && !self.context.linearizer.liveness.any_disk_low() {
+            return Err(CleanError::Transfer);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,67 @@
+//! Brings the remote blocks of a partition without the tier back to its replicas. Segments whose
+//! records the log still has are only forgotten, so that needs no store.
+
+use node_core::blocks::Placed;
+use node_core::partition::CleanStep;
+use tokio::time::Instant;
+
+use super::CleanError;
+use crate::archive::Access;
+use crate::{BatchReader, Partition};
+use node_runtime::admission::Work;
+use node_runtime::env::WorkClass;
+use node_runtime::limits;
+
+impl Partition {
+    /// Goes on where an earlier call has stopped. Does nothing while a pass runs.
+    pub async fn recall_blocks(&self) -> Result<(), CleanError> {
+        let Ok(_begun) = self.cleaner.begun.try_lock() else { return Ok(()) };
+        let began = Instant::now();
+        let result = self.recall().await;
+        self.note_pass(&result, began);
+        result
+    }
+
+    async fn recall(&self) -> Result<(), CleanError> {
+        self.yield_to_transfer()?;
+        let view = self.linearizable_view(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
+        let Some(sealed) = view.sealed.as_ref().filter(|_| view.is_remote()) else { return Ok(()) };
+        // Only the blocks have the salts of a Merkle tree.
+        let end = if sealed.frontier.is_some() { sealed.offsets.end } else { view.sealed_end() };
+        let (mut generation, mut offset, mut bytes) = (sealed.generation, sealed.offsets.start, 0);
+        if end <= sealed.log_start && offset < sealed.log_start {
+            offset = sealed.log_start;
+            let step = CleanStep::Drop { end: offset, dropped_bytes: 0 };
+            generation = self.propose_clean(generation, step).await?;
+        }
+        let reader = BatchReader { disk: WorkClass::Upkeep, ..self.reader.clone() };
+        while offset < end {
+            let placed = reader.placed_at(offset).await?;
+            if let Placed::Local(index) = &placed {
+                (offset, bytes) = (index.offsets.end, bytes + index.bytes());
+            }
+            while offset < placed.offsets().end {
+                let permit = self.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
+                let block = Box::new(reader.block_at(offset, Access::Scan).await?);
+                drop(permit);
+                if block.index.offsets.start != offset {
+                    return Err(CleanError::Overtaken);
+                }
+                (offset, bytes) = (block.index.offsets.end, bytes + block.index.bytes());
+                self.check_space(0)?;
+                self.yield_to_transfer()?;
+                // Apply would refuse a stale block, but its entry could have erased records.
+                self.check_generation(generation).await?;
+                generation = self.propose_clean(generation, CleanStep::Recall { block }).await?;
+            }
+        }
+        self.yield_to_transfer()?;
+        self.propose_clean(generation, CleanStep::Localize { end: offset, bytes }).await.map(drop)
+    }
+
+    async fn check_generation(&self, generation: u64) -> Result<(), CleanError> {
+        self.raft.ensure_writable(Instant::now() + limits::PROPOSAL_TIMEOUT).await?;
+        let is_newer = self.view().sealed.is_some_and(|sealed| sealed.generation > generation);
+        if is_newer { Err(CleanError::Overtaken) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,81 @@
+//! Caches the small entries that reads by key have needed, for all partitions of a node.
+//!
+//! Without it, each record of a key costs two lookups in the store, and the read and checksums of a
+//! whole entry. Nothing is ever invalidated: an applied entry does not change, a group's id is not
+//! used again, and readers check the log start themselves.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use node_core::ids::GroupId;
+use node_core::partition::IndexRecord;
+use node_raft::LogCommandBytes;
+use node_runtime::limits;
+use parking_lot::Mutex;
+
+/// The memory of an entry besides its payload: a fixed part, and its index for each record.
+const ENTRY_OVERHEAD_BYTES: u64 = 512;
+const RECORD_OVERHEAD_BYTES: u64 = 32;
+
+pub struct EntryCache {
+    bytes_max: u64,
+    entries: Mutex<Entries>,
+}
+
+/// An applied entry with its index record.
+pub(super) struct IndexedEntry {
+    pub(super) record: Arc<IndexRecord>,
+    pub(super) command: LogCommandBytes,
+}
+
+#[derive(Default)]
+struct Entries {
+    by_last_offset: BTreeMap<(GroupId, u64), Arc<IndexedEntry>>,
+    /// Each entry's key and size. The first one in is the first one evicted.
+    queue: VecDeque<((GroupId, u64), u64)>,
+    bytes: u64,
+}
+
+impl EntryCache {
+    pub fn new(bytes_max: u64) -> Self {
+        Self { bytes_max, entries: Mutex::default() }
+    }
+
+    /// The entry that contains `offset`.
+    pub(super) fn get(&self, group: GroupId, offset: u64) -> Option<Arc<IndexedEntry>> {
+        let entries = self.entries.lock();
+        let (_, entry) = entries.by_last_offset.range((group, offset)..(group, u64::MAX)).next()?;
+        (entry.record.base_offset <= offset).then(|| entry.clone())
+    }
+
+    /// Adds a copy of an entry, unless it is large.
+    pub(super) fn insert(
+        &self,
+        group: GroupId,
+        record: &Arc<IndexRecord>,
+        command: &LogCommandBytes,
+    ) {
+        let end = record.next_offset();
+        let index_bytes = (end - record.base_offset) * RECORD_OVERHEAD_BYTES;
+        let bytes = u64::from(record.payload_bytes) + index_bytes + ENTRY_OVERHEAD_BYTES;
+        if bytes > self.bytes_max.min(limits::CACHED_ENTRY_BYTES_MAX) {
+            return;
+        }
+        // A slice would keep the whole buffer of a message or a file read alive.
+        let command = LogCommandBytes { bytes: Bytes::copy_from_slice(&command.bytes), ..*command };
+        let entry = Arc::new(IndexedEntry { record: record.clone(), command });
+        let key = (group, end - 1);
+        let mut entries = self.entries.lock();
+        if entries.by_last_offset.insert(key, entry).is_none() {
+            entries.queue.push_back((key, bytes));
+            entries.bytes += bytes;
+        }
+        while entries.bytes > self.bytes_max
+            && let Some((oldest, bytes)) = entries.queue.pop_front()
+        {
+            entries.by_last_offset.remove(&oldest);
+            entries.bytes -= bytes;
+        }
+    }
+}
