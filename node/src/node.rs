@@ -13,10 +13,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use node_gateway::Gateway;
+use node_liveness::Departure;
 use node_raft::peer::Peers;
 use node_replica::bootstrap::{BootstrapError, ClusterBootstrap};
 use node_replica::cluster_node::NodeContext;
-use node_liveness::Departure;
 use node_runtime::config::{ListenerConfig, NodeConfig};
 use node_runtime::env::{Disk, Env, Listener};
 use node_runtime::http::Readiness;

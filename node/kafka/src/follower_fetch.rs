@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::read_replica::{self, ReadReplica};
 use super::{errors, metadata};
+use node_partition::Partition;
 use node_raft::Role;
 use node_replica::cluster_node::ClusterNode;
-use node_partition::Partition;
 use node_service::names::TopicPartition;
 use node_service::route;
 

@@ -7,9 +7,9 @@ use tokio::time::Instant;
 
 use super::epochs::Epochs;
 use super::errors;
+use node_partition::Partition;
 use node_raft::Role;
 use node_replica::cluster_node::ClusterNode;
-use node_partition::Partition;
 use node_service::names::TopicPartition;
 use node_service::read::Level;
 use node_service::route;

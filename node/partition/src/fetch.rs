@@ -272,10 +272,7 @@ impl Partition {
     }
 
     /// Reads the partition's view linearizably.
-    pub async fn linearizable_view(
-        &self,
-        deadline: Instant,
-    ) -> Result<PartitionView, ReadError> {
+    pub async fn linearizable_view(&self, deadline: Instant) -> Result<PartitionView, ReadError> {
         self.barrier(Level::Linearizable, deadline).await?;
         Ok(self.view())
     }

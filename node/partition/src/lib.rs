@@ -90,8 +90,8 @@ pub use trim::TrimError;
 
 use crate::archive::Archive;
 use crate::findings::Findings;
-use node_liveness::Linearizer;
 use node_liveness::GroupActivity;
+use node_liveness::Linearizer;
 use node_raft::RaftGroup;
 use node_runtime::admission::{Admission, Flow, Permit, Work};
 use node_runtime::env::{Clock, WorkClass};

@@ -8,8 +8,8 @@ use node_core::groups::GroupTable;
 use node_core::ids::GroupId;
 use node_core::partition::CheckpointLimits;
 
-use node_partition::PartitionMachine;
 use crate::tables::TableMachine;
+use node_partition::PartitionMachine;
 pub use node_raft::harness::{Appended, HarnessEntry, ReplicaHarness};
 use node_storage::Engine;
 use node_storage::log_writer::LogWriter;

@@ -21,9 +21,9 @@ use super::validate::{Budget, Protocol, Rules, Validated};
 use super::{ApiResult, KeyVersion, RequestContext, deadline, keys, route};
 use crate::access::{self, Meter, Operation};
 use crate::transactions::{Scope, TransactionalWrite};
-use node_replica::cluster_node::ClusterNode;
 pub use node_partition::Appended;
 use node_partition::{AppendError, NewAppend, Partition, Ticket};
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 use node_runtime::metrics::{InFlight, Metrics};
 

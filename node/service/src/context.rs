@@ -10,9 +10,9 @@ use super::filters::Filters;
 use super::unacknowledged::Unacknowledged;
 use crate::acceptor::Acceptor;
 use crate::transactions::Horizons;
+use node_partition::ReadMemory;
 use node_replica::bootstrap::ClusterBootstrap;
 use node_replica::cluster_node::{ClusterNode, NodeContext};
-use node_partition::ReadMemory;
 use node_runtime::env::Clock;
 use node_runtime::limits;
 

@@ -24,11 +24,11 @@ use super::error::ApiError;
 use super::names::TopicPartition;
 use super::{ApiResult, RequestContext, route};
 use crate::access::{self, Meter, Operation};
-use node_replica::cluster_node::ClusterNode;
 pub use node_partition::{
     FetchQuery, Fetched, Isolation, Level, OffsetPosition, OffsetsFound, ReadMemory, Reservation,
 };
 use node_partition::{OffsetQuery, Partition, ReadError};
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 use node_runtime::metrics;
 

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::error::ApiError;
 use super::names::TopicPartition;
+use node_partition::Partition;
 use node_raft::{ReplicaAddr, Role};
 use node_replica::cluster_node::{ClusterNode, RouteError};
-use node_partition::Partition;
 
 /// Returns the local replica of a partition. The local metadata may be stale, so it is refreshed
 /// before the partition is reported as unknown.

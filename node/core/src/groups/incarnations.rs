@@ -56,14 +56,6 @@ impl BoundCommit {
         Ok(BoundCommit { topics, command: Box::new(command) })
     }
 
-    /// Whether none of its topics was deleted or replaced.
-    #[must_use]
-    pub fn is_current(&self, metadata: &MetadataState) -> bool {
-        self.topics.iter().all(|(topic, bound)| {
-            Incarnation::of(metadata, topic).is_some_and(|now| now.first_group == bound.first_group)
-        })
-    }
-
     pub(super) fn write_topics(&self, writer: &mut Writer) {
         writer.count(self.topics.len());
         for (topic, Incarnation { first_group, id }) in &self.topics {

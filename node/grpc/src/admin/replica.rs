@@ -10,9 +10,9 @@ use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
 use super::super::convert;
+use node_partition::{Partition, PartitionView};
 use node_raft::Role;
 use node_replica::cluster_node::ClusterNode;
-use node_partition::{Partition, PartitionView};
 use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::error::ApiError;

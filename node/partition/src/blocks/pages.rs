@@ -84,11 +84,7 @@ impl SnapshotPages for BlockPages {
 
 impl BlockStore {
     /// Switches to the received blocks, and deletes those that the replica had.
-    pub(crate) fn install(
-        &self,
-        sealed: &Sealed,
-        rows: &mut WriteBatch,
-    ) -> io::Result<()> {
+    pub(crate) fn install(&self, sealed: &Sealed, rows: &mut WriteBatch) -> io::Result<()> {
         let received = self.cursor()?.map(|cursor| (cursor.generation, cursor.offset));
         if received != Some((sealed.generation, sealed.offsets.end)) {
             return Err(invalid_data("a snapshot without all of its blocks"));

@@ -50,10 +50,7 @@ impl BatchReader {
     }
 
     /// The stamp of the record at `offset`, or of the next one if it was removed.
-    pub(crate) async fn stamp_at(
-        &self,
-        offset: u64,
-    ) -> Result<Option<Stamp>, BatchReadError> {
+    pub(crate) async fn stamp_at(&self, offset: u64) -> Result<Option<Stamp>, BatchReadError> {
         let end = self.shared.view.borrow().sealed_end();
         if offset < end
             && let Some(record) = self.first_sealed_where(offset..end, |_| true).await?

@@ -19,10 +19,7 @@ use node_storage::row;
 
 impl Partition {
     /// The index of the block that covers `offset`. Blocks on the disk.
-    pub(crate) fn block_index_at(
-        &self,
-        offset: u64,
-    ) -> Result<BlockIndex, BatchReadError> {
+    pub(crate) fn block_index_at(&self, offset: u64) -> Result<BlockIndex, BatchReadError> {
         match self.shared.blocks.placed_at(offset)? {
             Placed::Local(index) => Ok(index),
             Placed::Remote(segment) => match self.context.archive.cached_index(&segment) {

@@ -21,9 +21,9 @@ use uuid::Uuid;
 
 use super::model::Model;
 use super::*;
+use crate::Isolation;
 use crate::archive::{Archive, ArchiveParts};
 use node_liveness::{Liveness, LivenessParts};
-use crate::Isolation;
 
 pub(super) const GROUP: GroupId = GroupId(1_000);
 const REPLICA: ReplicaId = ReplicaId(1);

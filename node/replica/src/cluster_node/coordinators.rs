@@ -1,5 +1,6 @@
 //! Consumer groups: commands and linearizable reads on the coordinator Raft groups.
 //!
+//! - `commits`: binds offsets to their topics. `pending`: offsets in transactions.
 //! - `sessions`: members' heartbeats and session expiry.
 //! - `classic`: Kafka's classic protocol. `kafka`: KIP-848 consumers.
 //! - `patterns`: subscriptions by regular expression.
@@ -7,6 +8,7 @@
 //! - `recreated`: detects recreated topics for offsets that are not bound to an incarnation.
 
 mod classic;
+mod commits;
 mod deleted_topics;
 mod expiry;
 mod kafka;
@@ -16,11 +18,8 @@ mod recreated;
 mod sessions;
 
 use futures::FutureExt as _;
-use futures::future::try_join;
 use node_core::features::FeatureLevel;
-use node_core::groups::{
-    BoundCommit, CommitOffsets, DeleteOffsets, GroupCommand, GroupOutcome, GroupTable,
-};
+use node_core::groups::{CommitOffsets, DeleteOffsets, GroupCommand, GroupOutcome, GroupTable};
 use node_core::ids::{GroupId, GroupName};
 use node_core::time::EntryTime;
 use node_core::zoo::{self, Bug};
@@ -32,7 +31,6 @@ pub(super) use self::recreated::Recreated;
 pub use self::sessions::{Assignment, GroupSessions};
 use super::{ClusterNode, Replica};
 use node_raft::{Applied, RaftGroupError};
-use node_runtime::limits;
 
 /// Why a coordinator could not handle a request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,6 +39,12 @@ pub enum CoordinatorError {
     NotHere { coordinator: GroupId },
     #[error("this needs feature level {needed}, which is not finalized")]
     Level { needed: FeatureLevel },
+    /// The commit had no effect.
+    #[error("a topic of the commit was just deleted or created again")]
+    TopicChanging,
+    /// The commit is stored, but may be discarded with a deleted topic.
+    #[error("the metadata did not confirm that the topics of the commit still exist")]
+    TopicsUnconfirmed,
     #[error(transparent)]
     Raft(#[from] RaftGroupError),
 }
@@ -99,41 +103,6 @@ impl ClusterNode {
             None => self.execute_in(&replica, &command, deadline).await?,
         };
         self.warn_if_full(coordinator, group, &outcome);
-        Ok(outcome)
-    }
-
-    /// Binds a commit to the topics that this node knows on its arrival, and acknowledges it only
-    /// if they were still current. Offsets of a deleted topic would be discarded.
-    async fn execute_commit(
-        &self,
-        replica: &Replica,
-        command: GroupCommand,
-        deadline: Instant,
-    ) -> Result<GroupOutcome, RaftGroupError> {
-        let metadata = self.metadata();
-        let recreated = self.recreated_topics(replica.local_replica().group);
-        let mut offsets = command.commit().into_iter().flat_map(|commit| &commit.offsets);
-        // The commit would be deleted with the old topic's offsets, or bind them to the new topic.
-        if offsets.any(|offset| recreated.contains(&offset.topic)) {
-            return Err(RaftGroupError::Busy);
-        }
-        if metadata.level() < FeatureLevel::INCARNATIONS {
-            return self.execute_in(replica, &command, deadline).await;
-        }
-        let command = match BoundCommit::new(&metadata, command) {
-            Ok(bound) => GroupCommand::Bound(bound),
-            Err(topic) => return Ok(GroupOutcome::TopicGone { topic }),
-        };
-        let fresh = self.fresh_metadata(deadline).map(Ok);
-        let (outcome, fresh) =
-            try_join(self.execute_in(replica, &command, deadline), fresh).await?;
-        let is_current = matches!(
-            (&command, fresh),
-            (GroupCommand::Bound(bound), Ok(fresh)) if bound.is_current(&fresh)
-        );
-        if outcome == GroupOutcome::Committed && !is_current {
-            return Err(RaftGroupError::OutcomeUnknown);
-        }
         Ok(outcome)
     }
 

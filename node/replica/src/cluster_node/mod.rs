@@ -58,11 +58,11 @@ pub use replica::{OpenError, Replica};
 pub use upkeep::IntegritySurvey;
 
 use self::replica::Opener;
-use node_partition::archive::{Archive, ArchiveParts};
+use crate::tables::TableRules;
 use node_liveness::Linearizer;
 use node_liveness::{Liveness, LivenessParts};
+use node_partition::archive::{Archive, ArchiveParts};
 use node_partition::{EntryCache, Partition, PartitionContext};
-use crate::tables::TableRules;
 use node_raft::peer::Peers;
 use node_raft::{GroupContext, RaftGroupError, RaftTiming, ReplicaAddr, SharedLimits};
 use node_runtime::config::NodeConfig;

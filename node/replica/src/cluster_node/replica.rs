@@ -14,9 +14,9 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::local_replica::{LocalReplica, ReplicaKind};
+use crate::tables::{Shared, TableMachine, TableRules};
 use node_liveness::{GroupActivity, Liveness};
 use node_partition::{Partition, PartitionContext, PartitionMachine, PartitionParts};
-use crate::tables::{Shared, TableMachine, TableRules};
 use node_raft::{
     GroupContext, GroupLog, OpenLog, RaftGroup, RaftGroupError, UnrepairedError, open_group,
     open_log,

@@ -7,10 +7,10 @@ use node_core::metadata::MetadataOutcome;
 use quipu_proto::v1::ErrorCode;
 
 use super::{ApiError, Detail};
+use node_partition::{AppendError, BatchReadError, ReadError};
 use node_raft::RaftGroupError;
 use node_replica::bootstrap::BootstrapError;
 use node_replica::levels::LevelError;
-use node_partition::{AppendError, BatchReadError, ReadError};
 
 impl ApiError {
     /// Converts the error of a Raft proposal. It names no leader: a caller that knows the leader's

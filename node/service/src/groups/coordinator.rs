@@ -59,6 +59,12 @@ pub(crate) fn coordinator_error(
             }
         },
         CoordinatorError::Level { needed } => ApiError::level_too_low(needed),
+        CoordinatorError::TopicChanging => ApiError::overloaded(format!("{failure}; try again")),
+        CoordinatorError::TopicsUnconfirmed => {
+            let mut error = ApiError::outcome_unknown("the commit", false);
+            error.message = format!("{failure}; commit again");
+            error
+        }
         CoordinatorError::Raft(RaftGroupError::NotLeader { leader }) => {
             ApiError::not_leader(&what, route::leader_address(cluster_node, coordinator, leader))
         }

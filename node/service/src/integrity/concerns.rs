@@ -4,8 +4,8 @@ use node_core::cluster_report::group_name;
 use node_core::features::FeatureLevel;
 use quipu_proto::peer::v1 as pb;
 
-use node_replica::cluster_node::ClusterNode;
 use node_partition::CleanError;
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {

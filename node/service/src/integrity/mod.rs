@@ -26,8 +26,8 @@ use crate::access::{self, Operation, Resource};
 use crate::error::ApiError;
 use crate::topics::{Repeat, propose};
 use crate::{ApiResult, RequestContext, names, route};
-use node_replica::cluster_node::ClusterNode;
 use node_partition::{ProofQuery, ProveError};
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::env::random_bytes;
 use node_runtime::limits;
 

@@ -17,8 +17,8 @@ use super::{check_level, unexpected};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::{ApiResult, RequestContext};
-use node_replica::cluster_node::ClusterNode;
 use node_partition::Partition;
+use node_replica::cluster_node::ClusterNode;
 
 /// A Kafka request that writes within a transaction.
 #[derive(Debug, Clone)]

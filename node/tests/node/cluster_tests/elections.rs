@@ -153,8 +153,5 @@ async fn an_append_during_a_leadership_transfer_is_redirected_only_after_the_ele
 
     assert_eq!(handed, Ok(()));
     assert!(status.term > term && status.vote_committed, "{status:?}");
-    assert_eq!(
-        response,
-        Err(node_partition::AppendError::NotLeader { leader: status.leader })
-    );
+    assert_eq!(response, Err(node_partition::AppendError::NotLeader { leader: status.leader }));
 }

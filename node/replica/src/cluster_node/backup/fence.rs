@@ -14,8 +14,8 @@ use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
 use super::{StepResult, refused};
-use node_partition::archive::MARKER;
 use crate::cluster_node::ClusterNode;
+use node_partition::archive::MARKER;
 use node_runtime::limits;
 
 #[derive(Default)]

@@ -13,8 +13,8 @@ use tokio::time::timeout;
 
 use super::rounds::MARK_TIMEOUT;
 use super::{StepResult, failed, refused};
-use node_partition::archive::MARKER;
 use crate::cluster_node::ClusterNode;
+use node_partition::archive::MARKER;
 use node_runtime::env::random_u64;
 use node_runtime::limits;
 

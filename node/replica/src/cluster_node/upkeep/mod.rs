@@ -26,8 +26,8 @@ use tokio::sync::Notify;
 
 pub use self::report::IntegritySurvey;
 use super::ClusterNode;
-use node_partition::findings::Findings;
 use node_partition::PassKind;
+use node_partition::findings::Findings;
 use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 use node_storage::log_writer::WriteRequest;

@@ -38,8 +38,9 @@ impl ClusterNode {
             (GroupId::COORDINATOR_FIRST.0..).take(metadata.coordinator_count() as usize)
         {
             let deadline = Instant::now() + limits::CALL_WITHIN;
-            let ahead =
-                self.read_groups(GroupId(coordinator), deadline, |table| beyond(table, &open));
+            let ahead = self.read_groups(GroupId(coordinator), deadline, |table| {
+                beyond(table, &metadata, &open)
+            });
             self.commit_all(ahead.await.map_err(failed)?, &ends, GroupCommand::Restore).await?;
         }
         let repeated = timeout(limits::STORE_PROBE_WITHIN, self.repeat_erasures(&metadata)).await;
@@ -88,11 +89,13 @@ impl ClusterNode {
 }
 
 /// A commit for each offset that is beyond the end of its partition.
-fn beyond(table: &GroupTable, ends: &Ends) -> Vec<CommitOffsets> {
+fn beyond(table: &GroupTable, metadata: &MetadataState, ends: &Ends) -> Vec<CommitOffsets> {
     let mut commits = Vec::new();
     for group in table.group_names() {
         for ((topic, partition), at) in table.offsets(group).into_iter().flatten() {
-            let end = ends.get(topic).and_then(|ends| ends.get(*partition as usize));
+            // The offsets of a deleted topic would be bound to its successor.
+            let ends = ends.get(topic).filter(|_| !table.has_other_incarnation(metadata, topic));
+            let end = ends.and_then(|ends| ends.get(*partition as usize));
             commits.extend(end.filter(|end| at.offset > **end).map(|end| CommitOffsets {
                 group: group.clone(),
                 offsets: vec![OffsetCommit {
