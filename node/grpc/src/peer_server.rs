@@ -123,7 +123,7 @@ impl pb::peer_server::Peer for PeerServer {
         request: Request<pb::SurveyIntegrityRequest>,
     ) -> Answer<pb::SurveyIntegrityResponse> {
         let pb::SurveyIntegrityRequest { cluster_id, verify } = request.into_inner();
-        Ok(Response::new(cluster_node(&self.0, &cluster_id)?.own_integrity(verify)))
+        Ok(Response::new(cluster_node(&self.0, &cluster_id)?.integrity().own_report(verify)))
     }
 
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Answer<pb::BackupResponse> {

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 pub use self::view::PartitionView;
-use self::view::view_of;
+pub(crate) use self::view::view_of;
 use super::aborted::AbortedIndex;
 use super::blocks::{BlockPages, BlockStore};
 use super::events::EventIndex;

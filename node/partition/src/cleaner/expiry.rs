@@ -2,10 +2,10 @@
 //! and purges the entries that are sealed.
 
 use node_core::partition::retention::Retention;
-use node_core::partition::{AdvanceStart, CheckpointSummary, CleanStep};
-use node_core::zoo::{self, Bug};
+use node_core::partition::{AdvanceStart, CleanStep};
 use tokio::time::Instant;
 
+use super::next_step::{PurgeBounds, purge_target};
 use super::{CleanError, CleanPolicy};
 use crate::blocks::BlockStore;
 use crate::{BatchReadError, Partition};
@@ -51,40 +51,22 @@ impl Partition {
         self.purge_sealed(policy.local_retention).await
     }
 
-    /// Purges the log up to the last checkpoint whose records are all sealed. The entries of remote
-    /// segments stay for their `local` retention, or until the disk runs low, and until the store
-    /// has shown those segments whole.
-    pub(super) async fn purge_sealed(&self, local: Retention) -> Result<(), CleanError> {
+    /// Purges the entries that are sealed. Those of remote segments stay until the store has shown
+    /// the segments whole.
+    pub(super) async fn purge_sealed(&self, local_retention: Retention) -> Result<(), CleanError> {
         let view = self.view();
         let Some(sealed) = &view.sealed else { return Ok(()) };
-        let lacks_pointers = sealed.lacks_pointers;
-        let end = if zoo::is(Bug::PurgeBeforeSealed) { u64::MAX } else { sealed.offsets.end };
-        let old_ms = local.ms.map(|ms| self.context.clock.now_ms().saturating_sub(ms));
-        let needs_space =
-            self.config.borrow().is_tiered() && self.context.linearizer.liveness.any_disk_low();
-        let is_spare = |it: &&CheckpointSummary| {
-            it.next_offset <= view.sealed_end().max(view.log_start)
-                || !view.is_remote()
-                || needs_space
-                || Some(it.time.ms()) <= old_ms
-                || local.bytes.is_some_and(|bytes| view.bytes_total - it.bytes_total >= bytes)
+        let is_disk_low = self.context.linearizer.liveness.any_disk_low();
+        let bounds = PurgeBounds {
+            local_retention,
+            needs_space: is_disk_low && self.config.borrow().is_tiered(),
+            keys_indexed: self.config.borrow().keys_indexed,
+            index_end: self.replicated_index().saturating_add(1).min(self.purgeable_end()),
+            now_ms: self.context.clock.now_ms(),
         };
-        let spare =
-            view.checkpoints.iter().take_while(|it| it.next_offset <= end).take_while(is_spare);
-        let (replicated, purgeable_end) = (self.replicated_index(), self.purgeable_end());
-        let purgeable = spare
-            .filter(|it| it.next_offset > view.stored_from)
-            .take_while(|it| it.position.index <= replicated && it.position.index < purgeable_end);
-        // The records from here on would be in the store alone.
-        let local_start = view.sealed_end().max(view.log_start);
-        let (kept, freed): (Vec<&CheckpointSummary>, Vec<&CheckpointSummary>) =
-            purgeable.partition(|it| it.next_offset <= local_start);
-        let step = limits::CHECKPOINTS_UPLOADED_AT_ONCE * limits::REMOTE_SEGMENT_BYTES;
-        let bytes_max = freed.first().map_or(0, |first| first.bytes_total + step);
-        let last = freed.iter().rfind(|it| it.bytes_total <= bytes_max).or(kept.last());
-        if let Some(checkpoint) = last.filter(|_| !(lacks_pointers && self.config().keys_indexed)) {
-            self.confirm_offsets(local_start..checkpoint.next_offset.min(sealed.offsets.end))
-                .await?;
+        if let Some(checkpoint) = purge_target(&view, bounds) {
+            let leaving = view.log_read_start()..checkpoint.next_offset.min(sealed.offsets.end);
+            self.confirm_offsets(leaving).await?;
             let checkpoint_index = checkpoint.position.index;
             let command =
                 AdvanceStart { time: self.stamp(self.context.clock.now_ms()), checkpoint_index };

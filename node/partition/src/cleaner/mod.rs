@@ -1,7 +1,8 @@
 //! The cleaner: a partition's leader moves records into blocks, and leaves out those that are
 //! aborted, compacted or erased (docs/adr/0018-blocks.md). Followers only apply its commands.
 //!
-//! - `schedule`: whether a pass is due; `pass`: its steps; `key_map`: each key's newest offset.
+//! - `policy`: what the topic asks for; `next_step`: what is due; `schedule`: the lookups for that.
+//! - `pass`: the steps of a pass; `key_map`: each key's newest offset.
 //! - `rewriter`: decides for each record, and builds the blocks; `expiry`: retention of blocks.
 //! - `pacer`: the pauses of a pass while clients append; `upload`: remote segments.
 //! - `mend`: checks and replaces those; `recall`: makes their blocks local again.
@@ -9,8 +10,10 @@
 mod expiry;
 mod key_map;
 mod mend;
+mod next_step;
 mod pacer;
 mod pass;
+mod policy;
 mod recall;
 mod rewriter;
 mod schedule;
@@ -21,32 +24,15 @@ use std::sync::atomic::AtomicU64;
 
 use node_backup::BackupError;
 use node_core::ids::{NodeUuid, TopicId};
-use node_core::partition::retention::Retention;
 use node_core::partition::{CheckpointSummary, Clean, CleanStep, KeyDigest};
-use node_core::topic_config::{Compaction, TopicConfig};
 use node_objects::StoreError;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub use self::policy::CleanPolicy;
 use super::{BatchReadError, Partition, ReadError};
 use node_raft::{Applied, RaftGroupError};
 use node_runtime::limits;
-
-/// What the metadata asks of a partition's cleaner.
-#[derive(Debug, Clone)]
-pub struct CleanPolicy {
-    pub config: TopicConfig,
-    pub compaction: Option<Compaction>,
-    /// The last erasure that should wait no longer.
-    pub erasure_id_due: u64,
-    /// New blocks go to the object store.
-    pub uploads: bool,
-    /// The remote blocks must become local BEFORE any pass.
-    pub recalls: bool,
-    /// Of the entries that the object store has too.
-    pub local_retention: Retention,
-    pub backup_interval_ms: u64,
-}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PassKind {
@@ -79,6 +65,16 @@ pub enum CleanError {
     NoSpace,
     #[error("the leader has no memory for a map of the keys")]
     NoMemory,
+}
+
+impl CleanError {
+    /// Whether the cause lasts until somebody acts, unlike a wait or a change of the leader.
+    pub fn is_fault(&self) -> bool {
+        matches!(
+            self,
+            Self::Batch(_) | Self::Store(_) | Self::Object(_) | Self::NoSpace | Self::NoMemory
+        )
+    }
 }
 
 /// What a replica remembers between passes.

@@ -1,11 +1,11 @@
-//! Decides whether a partition needs a pass, from replicated state and two lookups.
+//! Tells whether a partition's next step is due. That may take a lookup of its records' ages.
 
 use std::sync::atomic::Ordering;
 
 use node_core::partition::Sealed;
-use node_core::partition::retention::Retention;
 use node_core::topic_config::Compaction;
 
+use super::next_step::{NextStep, next_step};
 use super::{CleanPolicy, PassKind};
 use crate::{BatchReadError, Partition, PartitionView};
 use node_runtime::limits;
@@ -21,7 +21,7 @@ pub(super) struct NewRecords {
 }
 
 impl Partition {
-    /// Whether this leader should run a pass of that kind now.
+    /// Whether this leader should run a pass of that kind now, or recall its blocks.
     pub async fn needs_pass(
         &self,
         kind: PassKind,
@@ -31,20 +31,25 @@ impl Partition {
             return Ok(false);
         }
         let view = self.view();
-        let sealed = view.sealed.clone().unwrap_or_default();
-        let is_outdated = policy.outdates(&sealed);
-        if kind == PassKind::Seal {
-            return Ok(!is_outdated && self.needs_sealing(&view, &sealed, policy).await?);
-        }
-        let must_erase = sealed.last_pass.erased_id_last
-            < policy.erasure_id_due.min(view.erasure_id())
-            || sealed.erased.has_inherited()
-            || sealed.erased.ends().count() >= limits::ERASED_KEYS_MAX;
-        match policy.compaction {
-            _ if is_outdated || must_erase => Ok(true),
-            Some(compaction) => self.needs_compaction(&view, &sealed, compaction).await,
-            None => Ok(false),
-        }
+        let wanted_end = self.cleaner.wanted_end.load(Ordering::Relaxed);
+        let now_ms = self.context.clock.now_ms();
+        Ok(match next_step(kind, &view, policy, wanted_end, now_ms) {
+            NextStep::Wait => false,
+            NextStep::Recall | NextStep::Rewrite | NextStep::Seal => true,
+            NextStep::SealOnceOld { offset, age_ms } => self.age_ms(offset).await? >= age_ms,
+            NextStep::CompactOnceDirty(compaction) => {
+                let sealed = view.sealed.clone().unwrap_or_default();
+                self.new_records(&view, &sealed, compaction).await?.is_due
+            }
+        })
+    }
+
+    /// Whether passes are about to upload much of the log, which a base would upload again.
+    pub async fn has_upload_backlog(&self, policy: &CleanPolicy) -> bool {
+        let bytes = policy.config.checkpoint_list.bytes.max(limits::REMOTE_SEGMENT_BYTES);
+        policy.uploads
+            && self.view().unsealed_bytes() / limits::CHECKPOINTS_UPLOADED_AT_ONCE > bytes
+            && self.needs_pass(PassKind::Seal, policy).await.unwrap_or(false)
     }
 
     /// Decides how much of the records after the last compaction a pass may compact.
@@ -84,57 +89,8 @@ impl Partition {
             .await
     }
 
-    async fn needs_sealing(
-        &self,
-        view: &PartitionView,
-        sealed: &Sealed,
-        policy: &CleanPolicy,
-    ) -> Result<bool, BatchReadError> {
-        let CleanPolicy { config, compaction, uploads, .. } = policy;
-        // A pass leaves its blocks in the log too. They stay there only if sealing what has come
-        // since would cost about as much as it frees, and the next compaction purges them in time.
-        let log_bytes = view.unsealed_bytes();
-        let may_stay = compaction.is_some() && config.retention_in_force() == Retention::default();
-        let last = sealed.last_pass;
-        if !uploads
-            && (last.copied_bytes > 2 * log_bytes
-                || (last.copied_bytes > 0 && last.was_full && !may_stay))
-        {
-            return Ok(true);
-        }
-        let start = sealed.offsets.end.max(view.log_start);
-        let local_ms =
-            policy.local_retention.ms.map_or(u64::MAX, |ms| ms.max(policy.backup_interval_ms));
-        Ok((config.has_proofs() || *uploads)
-            && start < view.stable_offset
-            && (start < self.cleaner.wanted_end.load(Ordering::Relaxed)
-                || log_bytes >= config.checkpoint_list.bytes
-                || self.age_ms(start).await? >= config.checkpoint_list.ms.min(local_ms)))
-    }
-
-    async fn needs_compaction(
-        &self,
-        view: &PartitionView,
-        sealed: &Sealed,
-        compaction: Compaction,
-    ) -> Result<bool, BatchReadError> {
-        let expired_ms = self.context.clock.now_ms().saturating_sub(compaction.delete_retention_ms);
-        Ok(sealed.last_pass.tombstone_ms.is_some_and(|ms| ms < expired_ms)
-            || self.new_records(view, sealed, compaction).await?.is_due)
-    }
-
     async fn age_ms(&self, offset: u64) -> Result<u64, BatchReadError> {
         let stamp = self.reader.stamp_at(offset).await?;
         Ok(stamp.map_or(0, |stamp| self.context.clock.now_ms().saturating_sub(stamp.time_ms)))
-    }
-}
-
-impl CleanPolicy {
-    /// Whether the topic has got its key index or its proofs after some block was made.
-    pub(super) fn outdates(&self, sealed: &Sealed) -> bool {
-        let tree_end = sealed.frontier.as_ref().map_or(0, |frontier| frontier.size());
-        let lacks_tree = tree_end.max(sealed.offsets.start) < sealed.offsets.end;
-        (self.config.keys_indexed && sealed.lacks_pointers)
-            || (self.config.has_proofs() && lacks_tree)
     }
 }

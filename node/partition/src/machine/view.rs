@@ -48,6 +48,11 @@ impl PartitionView {
         })
     }
 
+    /// The first readable offset that is read from the log.
+    pub(crate) fn log_read_start(&self) -> u64 {
+        self.sealed_end().max(self.log_start)
+    }
+
     /// Whether the partition has remote segments.
     pub fn is_remote(&self) -> bool {
         self.sealed.as_ref().is_some_and(|sealed| sealed.remote.is_some())
@@ -87,7 +92,7 @@ impl PartitionView {
     }
 }
 
-pub(super) fn view_of(state: &PartitionState) -> PartitionView {
+pub(crate) fn view_of(state: &PartitionState) -> PartitionView {
     let undecided = state.open_transactions().atomic_offset_first();
     PartitionView {
         log_start: state.log_start(),

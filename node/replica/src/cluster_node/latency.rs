@@ -7,36 +7,64 @@ use quipu_proto::peer::v1 as pb;
 use quipu_proto::v1;
 
 use super::ClusterNode;
-use node_runtime::admission::{Counters, Work};
+use node_runtime::admission::{Counters, Flow, Work};
+use node_runtime::jobs::{Job, Pause, Tick};
 use node_runtime::limits;
+use node_storage::LogWriterStats;
 
-impl ClusterNode {
-    pub(super) async fn run_admission(self: Arc<Self>) {
-        let admission = &self.shared.admission;
-        let rewriting = admission.flow(Work::Rewrite, "");
-        let mut rewriting_share = None;
-        let mut syncs = self.writer().stats().sync_latency;
-        loop {
-            tokio::time::sleep(limits::ADMISSION_TICK).await;
-            rewriting_share =
-                rewriting.charge(self.node_ctx.engine.pace_rewriting(rewriting_share));
-            let writer = self.writer().stats();
-            let earlier = std::mem::replace(&mut syncs, writer.sync_latency);
-            let fastest = syncs.iter().zip(earlier).position(|(now, earlier)| *now > earlier);
-            let counters = Counters {
-                sync_sums: writer.sync_sums,
-                writes: writer.requests,
-                busy: self.shared.run_queue.busy(),
-                round_trip: self.liveness.round_trip(),
-                sync_fastest: fastest.map(|bucket| writer.bucket_latency(bucket)),
-            };
-            let observes = self.metadata().settings().observes_latency();
-            let own = admission.tick(counters, &self.liveness.peer_loads(), observes);
-            self.liveness.set_load(own);
-            self.writer().limit_bulk(admission.sync_bytes_max());
-        }
+/// Gives the admission control its measurements, and passes its limits on to the store.
+pub(super) struct AdmissionControl {
+    node: Arc<ClusterNode>,
+    rewriting: Arc<Flow>,
+    rewriting_share: Option<f64>,
+    /// As of the last tick.
+    writer: LogWriterStats,
+}
+
+impl AdmissionControl {
+    pub(super) fn new(node: &Arc<ClusterNode>) -> Self {
+        let rewriting = node.shared.admission.flow(Work::Rewrite, "");
+        Self { node: node.clone(), rewriting, rewriting_share: None, writer: node.writer().stats() }
+    }
+}
+
+impl Job for AdmissionControl {
+    fn name(&self) -> &'static str {
+        "admission"
     }
 
+    async fn prepare(&mut self) {
+        tokio::time::sleep(limits::ADMISSION_TICK).await;
+    }
+
+    async fn tick(&mut self) -> Tick {
+        let node = &self.node;
+        let rewritten = node.node_ctx.engine.pace_rewriting(self.rewriting_share);
+        self.rewriting_share = self.rewriting.charge(rewritten);
+        let writer = node.writer().stats();
+        let earlier = std::mem::replace(&mut self.writer, writer).sync_latency;
+        let fastest =
+            writer.sync_latency.iter().zip(earlier).position(|(now, earlier)| *now > earlier);
+        let counters = Counters {
+            sync_sums: writer.sync_sums,
+            writes: writer.requests,
+            busy: node.shared.run_queue.busy(),
+            round_trip: node.liveness.round_trip(),
+            sync_fastest: fastest.map(|bucket| writer.bucket_latency(bucket)),
+        };
+        let admission = &node.shared.admission;
+        let observes = node.metadata().settings().observes_latency();
+        node.liveness.set_load(admission.tick(counters, &node.liveness.peer_loads(), observes));
+        node.writer().limit_bulk(admission.sync_bytes_max());
+        Ok(())
+    }
+
+    fn pause(&self) -> Pause {
+        Pause::up_to(limits::ADMISSION_TICK)
+    }
+}
+
+impl ClusterNode {
     pub fn own_latency(&self) -> v1::NodeLatency {
         v1::NodeLatency { node_id: self.label().0, ..self.shared.admission.report() }
     }

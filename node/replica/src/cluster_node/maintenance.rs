@@ -1,14 +1,27 @@
-//! Periodic tasks: retention, the disk reserve, and the log writer's metrics.
+//! Periodic jobs: retention, the disk reserve, and the log writer's metrics.
 
 use std::sync::Arc;
-
-use tokio::time::Instant;
 
 use super::ClusterNode;
 use node_raft::probe;
 use node_runtime::env::{WorkClass, run_blocking};
+use node_runtime::jobs::{Job, Pause, Tick};
 use node_runtime::limits;
 use node_storage::LogWriterStats;
+
+/// Rejects appends while free space is below the reserve, which is kept for essential writes. Also
+/// samples the log writer and the latencies for the metrics.
+pub(super) struct DiskWatch {
+    node: Arc<ClusterNode>,
+    /// As of the last tick.
+    writer: LogWriterStats,
+}
+
+/// Applies each partition's retention. It is a job of its own, because a leader without a majority
+/// blocks on its proposal, which must not delay the disk check.
+pub(super) struct LogRetention {
+    pub(super) node: Arc<ClusterNode>,
+}
 
 impl ClusterNode {
     /// The Raft state of each open replica, for the simulator.
@@ -16,43 +29,23 @@ impl ClusterNode {
         self.registry.all().iter().map(|replica| probe::live_replica(replica.raft())).collect()
     }
 
-    pub(super) async fn run_maintenance(self: Arc<Self>) {
-        let mut writer = self.node_ctx.writer.stats();
-        loop {
-            self.watch_disk().await;
-            writer = self.count_writes(&writer);
-            self.recent_syncs.lock().note(writer);
-            self.update_latency_metrics();
-            tokio::time::sleep(limits::MAINTENANCE_INTERVAL).await;
-        }
+    /// Free bytes below which this node rejects appends.
+    pub(super) fn disk_reserve_bytes(&self) -> u64 {
+        let is_low = self.liveness.disk_low([self.me()].into_iter());
+        reserve_bytes(self.node_ctx.config.disk_reserve_bytes, is_low)
+    }
+}
+
+impl DiskWatch {
+    pub(super) fn new(node: &Arc<ClusterNode>) -> Self {
+        Self { node: node.clone(), writer: node.writer().stats() }
     }
 
-    /// Runs retention in its own task: a leader without a majority blocks on its proposal, which
-    /// must not delay the disk check.
-    pub(super) async fn run_retention(self: Arc<Self>) {
-        // Wait for fresh metadata: the manifest has each topic's settings as of the replica's
-        // creation.
-        while self.fresh_metadata(Instant::now() + limits::READ_INDEX_TIMEOUT).await.is_err() {
-            tokio::time::sleep(limits::RETENTION_INTERVAL).await;
-        }
-        loop {
-            for replica in self.registry.all() {
-                tokio::task::consume_budget().await;
-                if let Some(partition) = replica.partition() {
-                    self.refresh_config(partition);
-                    partition.trim_index_cache();
-                    partition.resume_purge().await;
-                    partition.retain().await;
-                }
-            }
-            tokio::time::sleep(limits::RETENTION_INTERVAL).await;
-        }
-    }
-
-    /// Adds to the metrics what the log writer did since `last`.
-    fn count_writes(&self, last: &LogWriterStats) -> LogWriterStats {
-        let now = self.node_ctx.writer.stats();
-        let metrics = &self.node_ctx.metrics.log_writer;
+    /// Adds to the metrics what the log writer did since the last call.
+    fn count_writes(&mut self) {
+        let now = self.node.writer().stats();
+        let last = std::mem::replace(&mut self.writer, now);
+        let metrics = &self.node.metrics().log_writer;
         metrics.syncs.inc_by(now.syncs.saturating_sub(last.syncs));
         metrics.bytes.inc_by(now.bytes.saturating_sub(last.bytes));
         for (bucket, (count, last)) in now.sync_latency.iter().zip(last.sync_latency).enumerate() {
@@ -60,25 +53,56 @@ impl ClusterNode {
                 metrics.sync_duration.observe(now.bucket_latency(bucket));
             }
         }
-        now
+        self.node.recent_syncs.lock().note(now);
+    }
+}
+
+impl Job for DiskWatch {
+    fn name(&self) -> &'static str {
+        "disk"
     }
 
-    /// Free bytes below which this node rejects appends.
-    pub(super) fn disk_reserve_bytes(&self) -> u64 {
-        let is_low = self.liveness.disk_low([self.me()].into_iter());
-        reserve_bytes(self.node_ctx.config.disk_reserve_bytes, is_low)
-    }
-
-    /// Rejects appends while free space is below the reserve, which is kept for essential writes.
-    async fn watch_disk(&self) {
-        let engine = self.node_ctx.engine.clone();
-        match run_blocking(WorkClass::Consensus, move || engine.space_left()).await {
-            Ok(Some(bytes)) => {
-                self.liveness.set_disk_low(bytes < self.disk_reserve_bytes());
-            }
-            Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "the disk's free space can't be told"),
+    async fn tick(&mut self) -> Tick {
+        let engine = self.node.node_ctx.engine.clone();
+        let space_left = run_blocking(WorkClass::Consensus, move || engine.space_left()).await;
+        self.count_writes();
+        self.node.update_latency_metrics();
+        if let Some(bytes) = space_left? {
+            self.node.liveness.set_disk_low(bytes < self.node.disk_reserve_bytes());
         }
+        Ok(())
+    }
+
+    fn pause(&self) -> Pause {
+        Pause::up_to(limits::MAINTENANCE_INTERVAL)
+    }
+}
+
+impl Job for LogRetention {
+    fn name(&self) -> &'static str {
+        "retention"
+    }
+
+    /// The manifest has each topic's settings as of the replica's creation.
+    async fn prepare(&mut self) {
+        self.node.await_fresh_metadata(limits::RETENTION_INTERVAL).await;
+    }
+
+    async fn tick(&mut self) -> Tick {
+        for replica in self.node.registry.all() {
+            tokio::task::consume_budget().await;
+            if let Some(partition) = replica.partition() {
+                self.node.refresh_config(partition);
+                partition.trim_index_cache();
+                partition.resume_purge().await;
+                partition.retain().await;
+            }
+        }
+        Ok(())
+    }
+
+    fn pause(&self) -> Pause {
+        Pause::up_to(limits::RETENTION_INTERVAL)
     }
 }
 

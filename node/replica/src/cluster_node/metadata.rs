@@ -1,6 +1,7 @@
 //! Reads and changes the cluster metadata from any node.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -30,6 +31,13 @@ impl ClusterNode {
         };
         self.linearizer.linearize(replica.raft(), deadline).await?;
         Ok(self.metadata())
+    }
+
+    /// Waits until a linearizable read has succeeded, and tries again after each `pause`.
+    pub(super) async fn await_fresh_metadata(&self, pause: Duration) {
+        while self.fresh_metadata(Instant::now() + limits::READ_INDEX_TIMEOUT).await.is_err() {
+            tokio::time::sleep(pause).await;
+        }
     }
 
     /// Proposes a metadata command, forwarding it if another node leads. Retries until the deadline

@@ -55,7 +55,7 @@ pub use metadata::node_spec;
 pub use positions::{MeasuredPosition, PositionQuery, decode_position_queries, encode_positions};
 pub use registry::Registry;
 pub use replica::{OpenError, Replica};
-pub use upkeep::IntegritySurvey;
+pub use upkeep::{Integrity, IntegritySurvey};
 
 use self::replica::Opener;
 use crate::tables::TableRules;
@@ -67,6 +67,7 @@ use node_raft::peer::Peers;
 use node_raft::{GroupContext, RaftGroupError, RaftTiming, ReplicaAddr, SharedLimits};
 use node_runtime::config::NodeConfig;
 use node_runtime::env::{Clock, in_place};
+use node_runtime::jobs::Jobs;
 use node_runtime::limits;
 use node_runtime::metrics::{GaugeMetric, Metrics};
 use node_runtime::run_queue::RunQueue;
@@ -97,6 +98,7 @@ pub struct ClusterNode {
     liveness: Arc<Liveness>,
     linearizer: Linearizer,
     registry: Registry,
+    jobs: Jobs,
     shared: Arc<SharedLimits>,
     partitions_being_added: GaugeMetric,
     schema_registries: SchemaRegistries,
@@ -183,6 +185,7 @@ impl ClusterNode {
         let access = node_ctx.config.schema_registry.clone();
         let cluster_node = Arc::new(Self {
             schema_registries: SchemaRegistries::new(node_ctx.peers.network(), access),
+            jobs: Jobs::new(node_ctx.stop.clone(), node_ctx.metrics.job_failures.clone()),
             node_ctx,
             cluster_id,
             liveness,
@@ -205,7 +208,7 @@ impl ClusterNode {
             backup: backup::BackupState::default(),
         });
         cluster_node.open_stored_replicas().await?;
-        cluster_node.spawn_tasks();
+        cluster_node.start_jobs();
         Ok(cluster_node)
     }
 
@@ -274,32 +277,28 @@ impl ClusterNode {
         drop(tokio::time::timeout(limits::OPEN_AT_START_MAX, all).await);
     }
 
-    fn spawn_tasks(self: &Arc<Self>) {
-        self.spawn(
-            self.liveness.clone().run_failover_monitor(RaftTiming::from(&*self.node_ctx.config)),
-        );
-        self.spawn(self.clone().run_reconciler());
-        self.spawn(self.clone().run_maintenance());
-        self.spawn(self.clone().run_admission());
-        self.spawn(self.clone().run_retention());
-        self.spawn(self.clone().run_upkeep());
-        self.spawn(self.clone().run_backup());
-        self.spawn(self.clone().run_drain());
-        self.spawn(self.clone().maintain_groups());
-        self.spawn(self.clone().maintain_transactions());
-        self.spawn(self.clone().propose_for_join_rounds());
+    fn start_jobs(self: &Arc<Self>) {
+        let timing = RaftTiming::from(&*self.node_ctx.config);
+        self.jobs.spawn(self.liveness.clone().run_failover_monitor(timing));
+        self.jobs.start(reconcile::Reconciler::new(self));
+        self.jobs.start(maintenance::DiskWatch::new(self));
+        self.jobs.start(latency::AdmissionControl::new(self));
+        self.jobs.start(maintenance::LogRetention { node: self.clone() });
+        self.jobs.spawn(upkeep::start_jobs(self.clone()));
+        self.jobs.spawn(backup::start_jobs(self.clone()));
+        self.jobs.start(node_state::Drain::new(self));
+        self.jobs.spawn(self.clone().maintain_groups());
+        self.jobs.start(transactions::Orphans::new(self));
+        self.jobs.spawn(self.clone().propose_for_join_rounds());
     }
 
-    /// Runs a task until the node stops.
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.node_ctx.stop.clone();
-        node_runtime::env::spawn(async move {
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => {}
-                () = task => {}
-            }
-        });
+    pub fn jobs(&self) -> &Jobs {
+        &self.jobs
+    }
+
+    /// This node's scrubs, sweeps and repairs.
+    pub fn integrity(&self) -> Integrity<'_> {
+        Integrity { node: self }
     }
 
     /// The replica of a partition on this node.

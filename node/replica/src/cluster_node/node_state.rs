@@ -12,28 +12,54 @@ use futures::StreamExt as _;
 use node_core::cluster_report::CAUGHT_UP_ENTRIES;
 use node_core::ids::{NodeUuid, ReplicaId};
 use node_core::metadata::{MetadataCommand, MetadataState};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::ClusterNode;
 use super::replica::Replica;
 use node_raft::{GroupStatus, Role};
+use node_runtime::jobs::{Job, Pause, Tick};
 use node_runtime::limits;
 
-impl ClusterNode {
-    /// Transfers this node's leaderships whenever it is drained, until the node stops.
-    pub(super) async fn run_drain(self: Arc<Self>) {
-        let mut changes = self.metadata.clone();
-        loop {
-            let is_drained = !takes_leaderships(&self.metadata(), self.node_ctx.me);
-            if is_drained {
-                self.give_leaderships_away().await;
-            }
-            let pause =
-                if is_drained { limits::DRAIN_CHECK_INTERVAL } else { limits::RECONCILE_INTERVAL };
-            drop(tokio::time::timeout(pause, changes.changed()).await);
+/// Transfers this node's leaderships whenever it is drained.
+pub(super) struct Drain {
+    node: Arc<ClusterNode>,
+    changes: watch::Receiver<Arc<MetadataState>>,
+    is_drained: bool,
+}
+
+impl Drain {
+    pub(super) fn new(node: &Arc<ClusterNode>) -> Self {
+        Self { node: node.clone(), changes: node.watch_metadata(), is_drained: false }
+    }
+}
+
+impl Job for Drain {
+    fn name(&self) -> &'static str {
+        "drain"
+    }
+
+    async fn tick(&mut self) -> Tick {
+        self.is_drained = !takes_leaderships(&self.node.metadata(), self.node.me());
+        if self.is_drained {
+            self.node.give_leaderships_away().await;
+        }
+        Ok(())
+    }
+
+    fn pause(&self) -> Pause {
+        match self.is_drained {
+            true => Pause::up_to(limits::DRAIN_CHECK_INTERVAL),
+            false => Pause::up_to(limits::RECONCILE_INTERVAL),
         }
     }
 
+    async fn wakeup(&mut self) {
+        drop(self.changes.changed().await);
+    }
+}
+
+impl ClusterNode {
     async fn give_leaderships_away(&self) {
         let led = self.registry.all().into_iter();
         let led = led.filter(|replica| replica.raft().role() == Role::Leader);

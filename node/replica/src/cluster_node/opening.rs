@@ -86,7 +86,7 @@ impl ClusterNode {
             let cluster_node = self.clone();
             let ended = to_open.ended.clone().drop_guard();
             let cancel = to_open.cancel.clone();
-            self.spawn(async move {
+            self.jobs.spawn(async move {
                 let _ended = ended;
                 tokio::select! {
                     biased;

@@ -16,6 +16,7 @@ use node_core::metadata::{
 };
 use node_core::metadata::{RegisterNode, Replica as Placed};
 use node_core::zoo::{self, Bug};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::ClusterNode;
@@ -24,37 +25,56 @@ use super::metadata::node_spec;
 use super::replica::Replica;
 use node_raft::{GroupStatus, ReplicaNode, Role};
 use node_runtime::config::ListenerConfig;
+use node_runtime::jobs::{Job, Pause, Tick};
 use node_runtime::limits;
 
 /// The linearizable metadata of one round: `None` if not fetched yet, `Some(None)` if that failed.
 type Fresh = Option<Option<Arc<MetadataState>>>;
 
-impl ClusterNode {
-    /// Reconciles on every metadata change, and periodically.
-    pub(super) async fn run_reconciler(self: Arc<Self>) {
-        let mut changes = self.metadata.clone();
-        loop {
-            let moving = self.reconcile().await;
-            let idle = self.registry.scan_pause(limits::SCAN_PAUSE_PER_GROUP);
-            let pause = if moving {
-                limits::RECONCILE_MOVING
-            } else {
-                limits::RECONCILE_INTERVAL.max(idle)
-            };
-            let earliest =
-                Instant::now() + self.registry.scan_pause(limits::URGENT_SCAN_PAUSE_PER_GROUP);
-            let wait = tokio::time::timeout(pause, async {
-                tokio::select! {
-                    biased;
-                    _ = changes.changed() => {}
-                    () = self.reconcile_now.notified() => {}
-                }
-            });
-            drop(wait.await);
-            tokio::time::sleep_until(earliest).await;
+/// Reconciles on every metadata change, and periodically.
+pub(super) struct Reconciler {
+    node: Arc<ClusterNode>,
+    changes: watch::Receiver<Arc<MetadataState>>,
+    /// The last round has left a replica move unfinished.
+    is_moving: bool,
+}
+
+impl Reconciler {
+    pub(super) fn new(node: &Arc<ClusterNode>) -> Self {
+        Self { node: node.clone(), changes: node.watch_metadata(), is_moving: false }
+    }
+}
+
+impl Job for Reconciler {
+    fn name(&self) -> &'static str {
+        "reconcile"
+    }
+
+    async fn tick(&mut self) -> Tick {
+        self.is_moving = self.node.reconcile().await;
+        Ok(())
+    }
+
+    fn pause(&self) -> Pause {
+        let registry = &self.node.registry;
+        let idle =
+            registry.scan_pause(limits::SCAN_PAUSE_PER_GROUP).max(limits::RECONCILE_INTERVAL);
+        Pause {
+            min: registry.scan_pause(limits::URGENT_SCAN_PAUSE_PER_GROUP),
+            max: if self.is_moving { limits::RECONCILE_MOVING } else { idle },
         }
     }
 
+    async fn wakeup(&mut self) {
+        tokio::select! {
+            biased;
+            _ = self.changes.changed() => {}
+            () = self.node.reconcile_now.notified() => {}
+        }
+    }
+}
+
+impl ClusterNode {
     /// Runs one round. Returns whether another should follow soon, as during a replica move.
     async fn reconcile(self: &Arc<Self>) -> bool {
         let metadata = self.metadata();

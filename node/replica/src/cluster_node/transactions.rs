@@ -5,6 +5,8 @@
 mod leader;
 mod orphans;
 
+pub(super) use self::orphans::Orphans;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -162,7 +164,7 @@ impl ClusterNode {
             return Ok(queue.clone());
         }
         let (queue, requests) = mpsc::channel(limits::TRANSACTION_COMMANDS_QUEUED_MAX);
-        self.spawn(leader::run(self.clone(), replica, table, requests));
+        self.jobs.spawn(leader::run(self.clone(), replica, table, requests));
         queues.insert(coordinator, queue.clone());
         Ok(queue)
     }

@@ -12,6 +12,10 @@ pub const BLOCK_RECORDS: usize = BLOCK_RECORDS_MAX / 2;
 /// The keys that one pass compacts. Their map takes 50 MB.
 pub const COMPACTED_KEYS_MAX: usize = 2_500_000;
 
+/// The health check names a background job that has failed for this long.
+pub const JOB_FAILING_AFTER: Duration = Duration::from_secs(5 * 60);
+/// A background job logs at most one failure in this time.
+pub const JOB_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How often the cleaner, the scrubber and the erasures look for work.
 pub const CLEANER_INTERVAL: Duration = Duration::from_secs(1);
 /// What each replica of the node adds to that.

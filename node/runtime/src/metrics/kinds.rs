@@ -35,6 +35,10 @@ pub struct Seconds {
 #[derive(Debug, Clone)]
 pub struct ByCode(Family<CodeLabel, CounterMetric>);
 
+/// A counter for each background job.
+#[derive(Debug, Clone)]
+pub struct ByJob(Family<JobLabel, CounterMetric>);
+
 /// A counter for each read consistency level.
 #[derive(Debug, Clone)]
 pub struct ByLevel {
@@ -61,6 +65,12 @@ pub struct InFlight {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct CodeLabel {
     code: &'static str,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct JobLabel {
+    /// Not `job`, which Prometheus gives to every series of a target.
+    name: &'static str,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -126,6 +136,13 @@ impl ByCode {
     }
 }
 
+impl ByJob {
+    /// The counter of the job `name`.
+    pub fn at(&self, name: &'static str) -> CounterMetric {
+        self.0.get_or_create_owned(&JobLabel { name })
+    }
+}
+
 impl ByLevel {
     /// The sum over all levels.
     pub fn total(&self) -> u64 {
@@ -175,6 +192,10 @@ impl Registrar<'_> {
         }
         self.register(name, help, None, by_code.0.clone());
         by_code
+    }
+
+    pub(super) fn by_job(&mut self, name: &str, help: &str) -> ByJob {
+        ByJob(self.register(name, help, None, Family::default()))
     }
 
     pub(super) fn by_level(&mut self, name: &str, help: &str, unit: Option<Unit>) -> ByLevel {

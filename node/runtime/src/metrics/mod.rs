@@ -16,7 +16,7 @@ use std::sync::Arc;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-pub use kinds::{ByCode, ByLevel, CounterMetric, GaugeMetric, InFlight, Level, Seconds};
+pub use kinds::{ByCode, ByJob, ByLevel, CounterMetric, GaugeMetric, InFlight, Level, Seconds};
 pub use process::Exposition;
 
 use crate::version;
@@ -34,6 +34,8 @@ pub struct Metrics {
     pub repair: RepairMetrics,
     pub opening: OpeningMetrics,
     pub object_store: ObjectStoreMetrics,
+    /// Ticks of background jobs that have failed.
+    pub job_failures: ByJob,
     /// Passes of the cleaner that this node has finished as a leader.
     pub cleaner_passes: CounterMetric,
     /// Erasures of the cluster that are not complete in time.
@@ -211,6 +213,7 @@ impl Metrics {
             repair,
             opening,
             object_store: ObjectStoreMetrics::register(&mut registrar),
+            job_failures: registrar.by_job("job_failures", "Runs of background jobs that failed"),
             cleaner_passes: registrar.count("cleaner_passes", "Passes of the cleaner finished"),
             erasures_overdue: registrar.gauge("erasures_overdue", "Erasures not complete in time"),
             group_offset_commits: registrar

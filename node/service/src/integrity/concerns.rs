@@ -1,4 +1,4 @@
-//! What the health check says of a node's repairs, erasures and cleaner.
+//! What the health check says of a node's jobs, repairs, erasures and cleaner.
 
 use node_core::cluster_report::group_name;
 use node_core::features::FeatureLevel;
@@ -9,10 +9,9 @@ use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
-    let (metadata, mut concerns) = (node.metadata(), Vec::new());
-    if metadata.level() < FeatureLevel::BLOCKS {
-        return concerns;
-    }
+    let metadata = node.metadata();
+    let integrity = node.integrity();
+    let mut concerns = Vec::new();
     let mut add = |trouble: &str, what: &str, mut items: Vec<String>, advice: &str| {
         let more = items.len().saturating_sub(limits::REPORTED_PARTITIONS_MAX);
         items.truncate(limits::REPORTED_PARTITIONS_MAX);
@@ -24,10 +23,16 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
             advice: advice.to_owned(),
         }));
     };
-    let advice = "start the nodes with its other replicas, then run `quipu verify TOPIC`";
-    add("damaged", "a scrub could not repair", node.damage(), advice);
+    let advice = "the node's log has each failure";
+    add("job_failing", "background jobs that keep failing", node.jobs().failing(), advice);
+    if metadata.level() < FeatureLevel::BLOCKS {
+        return concerns;
+    }
 
-    let (count, last) = node.findings().repaired();
+    let advice = "start the nodes with its other replicas, then run `quipu verify TOPIC`";
+    add("damaged", "a scrub could not repair", integrity.damage(), advice);
+
+    let (count, last) = integrity.findings().repaired();
     let recent = last.filter(|last| last.elapsed() < limits::REPAIR_MENTIONED);
     let advice = "`quipu read _repairs` lists them; check the disk";
     add(
@@ -37,7 +42,7 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
         advice,
     );
 
-    let overdue = node.overdue_erasures().iter().map(u64::to_string).collect();
+    let overdue = integrity.overdue_erasures().iter().map(u64::to_string).collect();
     add(
         "erasure_overdue",
         "erasures that are overdue",
@@ -45,7 +50,7 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
         "`quipu erasures` says what is missing",
     );
 
-    let failure = Vec::from_iter(node.sweep_failure());
+    let failure = Vec::from_iter(integrity.sweep_failure());
     add(
         "sweep_failed",
         "deleted records stay in the files",

@@ -200,7 +200,7 @@ async fn wait_until_hidden(
     deadline: Instant,
 ) -> Result<IntegritySurvey, usize> {
     loop {
-        let (survey, metadata) = (node.survey_integrity(None).await, node.metadata());
+        let (survey, metadata) = (node.integrity().survey(None).await, node.metadata());
         let is_late = Instant::now() + limits::CLEANER_INTERVAL >= deadline;
         let (mut visible_count, mut is_hidden) = (0, true);
         for (id, erase) in erasures {

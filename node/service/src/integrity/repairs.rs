@@ -18,7 +18,8 @@ const EVENTS_AT_ONCE: usize = 500;
 pub(crate) async fn store(ctx: &RequestContext, node: &Arc<ClusterNode>) {
     drop(node.watch_metadata().wait_for(|it| it.level() >= FeatureLevel::BLOCKS).await);
     loop {
-        let (findings, metadata) = (node.findings().take().await, node.metadata());
+        let findings = node.integrity().findings().take().await;
+        let metadata = node.metadata();
         for findings in findings.chunks(EVENTS_AT_ONCE) {
             let mut batch = BatchBuilder::new(Compression::Lz4, usize::MAX);
             for finding in findings {

@@ -13,7 +13,7 @@ use quipu_proto::peer::v1::{Chain, GroupBackup};
 use tokio::sync::Semaphore;
 
 use super::uploads::is_restored;
-use crate::cluster_node::{ClusterNode, Replica};
+use crate::cluster_node::{ClusterNode, Replica, upkeep};
 use node_partition::Partition;
 use node_runtime::admission::Work;
 use node_runtime::env::{WorkClass, random_u64, run_blocking};
@@ -143,7 +143,7 @@ impl ClusterNode {
         }
         by_group.insert(group, State::Uploading);
         let folder = self.archive.folder();
-        self.spawn(async move {
+        self.jobs.spawn(async move {
             let bases = &node.backup.bases;
             let _permit = bases.permits.acquire().await;
             let base = Box::pin(node.upload_base(folder, group, number, need)).await;
@@ -185,7 +185,10 @@ impl ClusterNode {
             }
             partition.probe_foreign().await;
             // A backlog may never end, and a restore must not replay all that has come meanwhile.
-            if self.is_sealing_backlog(partition).await {
+            let policy = upkeep::clean_policy(self, &self.metadata(), partition);
+            if let Some(policy) = policy
+                && partition.has_upload_backlog(&policy).await
+            {
                 if !need.is_large {
                     return Err(not_now("its old records are being uploaded"));
                 }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::rounds::{MARK_TIMEOUT, Notes};
 use super::{StepResult, failed};
 use crate::cluster_node::ClusterNode;
+use node_runtime::jobs::{Pause, Tick};
 use node_runtime::limits;
 
 /// Of a failure's text, in characters.
@@ -25,45 +26,69 @@ const FAILURE_MAX: usize = 2_000;
 #[derive(Default)]
 pub(super) struct Jobs(Mutex<BTreeMap<Job, JobState>>);
 
-impl ClusterNode {
-    pub(super) async fn run_collections(self: Arc<Self>) {
-        let (mut collector, mut tried) = (Collector::default(), None);
-        loop {
-            sleep(limits::CLEANER_INTERVAL).await;
+/// Runs one of the jobs when it is due. Each has its own task: a check only lists the objects, and
+/// must not wait for a scrub, which may take days.
+pub(super) struct StoreMaintenance {
+    node: Arc<ClusterNode>,
+    job: Job,
+    collector: Collector,
+    /// The last attempt.
+    tried: Option<Instant>,
+}
+
+impl StoreMaintenance {
+    pub(super) fn new(node: &Arc<ClusterNode>, job: Job) -> Self {
+        Self { node: node.clone(), job, collector: Collector::default(), tried: None }
+    }
+
+    /// `None` if this node has lost the leadership or the folder meanwhile.
+    async fn scrub(&self, folder: ClusterId) -> Option<StepResult<()>> {
+        let node = &self.node;
+        let deposed = async {
+            while node.leads_metadata() && node.archive.folder() == folder {
+                sleep(limits::CLEANER_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = deposed => None,
+            scrubbed = Box::pin(node.scrub_store(folder, self.job == Job::Check)) => Some(scrubbed),
+        }
+    }
+}
+
+impl node_runtime::jobs::Job for StoreMaintenance {
+    fn name(&self) -> &'static str {
+        match self.job {
+            Job::Round => "backup_round",
+            Job::Collection => "backup_collection",
+            Job::Check => "backup_check",
+            Job::Scrub => "backup_scrub",
+        }
+    }
+
+    async fn tick(&mut self) -> Tick {
+        let node = &self.node;
+        let Some((folder, latest)) = node.due(self.job, &mut self.tried) else { return Ok(()) };
+        let result = match self.job {
             // A clock that is far ahead would delete the whole window.
-            if let Some((folder, latest)) = self.due(Job::Collection, &mut tried)
-                && self.liveness.clock_is_trusted()
-            {
-                let collected = Box::pin(self.collect(&mut collector, folder, &latest)).await;
-                self.record_job(folder, Job::Collection, collected.map_err(|it| it.to_string()))
-                    .await;
+            Job::Collection if !node.liveness.clock_is_trusted() => None,
+            Job::Collection => {
+                Some(Box::pin(node.collect(&mut self.collector, folder, &latest)).await)
             }
-        }
+            _ => self.scrub(folder).await.map(|scrubbed| scrubbed.map(|()| 0)),
+        };
+        let Some(result) = result else { return Ok(()) };
+        node.record_job(folder, self.job, result.clone().map_err(|error| error.to_string())).await;
+        Ok(result.map(drop)?)
     }
 
-    /// A check only lists the objects, and is not kept waiting by a scrub, which may take days.
-    pub(super) async fn run_store_scrubs(self: Arc<Self>, job: Job) {
-        let mut tried = None;
-        loop {
-            sleep(limits::CLEANER_INTERVAL).await;
-            if let Some((folder, _)) = self.due(job, &mut tried) {
-                let deposed = async {
-                    while self.leads_metadata() && self.archive.folder() == folder {
-                        sleep(limits::CLEANER_INTERVAL).await;
-                    }
-                };
-                tokio::select! {
-                    biased;
-                    () = deposed => {}
-                    scrubbed = Box::pin(self.scrub_store(folder, job == Job::Check)) => {
-                        let scrubbed = scrubbed.map(|()| 0).map_err(|it| it.to_string());
-                        self.record_job(folder, job, scrubbed).await;
-                    }
-                }
-            }
-        }
+    fn pause(&self) -> Pause {
+        Pause::up_to(limits::CLEANER_INTERVAL)
     }
+}
 
+impl ClusterNode {
     pub(super) fn job_state(&self, job: Job) -> JobState {
         let metadata = self.metadata();
         match metadata.level() >= FeatureLevel::BACKUP_RECORD {

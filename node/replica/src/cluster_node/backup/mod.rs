@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
-use node_core::ids::{GroupId, NodeUuid, TopicName};
-use node_core::metadata::{Job, MetadataCommand, MetadataOutcome, MetadataState};
+use node_core::ids::{ClusterId, GroupId, NodeUuid, TopicName};
+use node_core::metadata::{Job as StoreJob, MetadataCommand, MetadataOutcome, MetadataState};
 use node_objects::StoreError;
 use quipu_proto::peer::v1::backup_request::Step;
 use quipu_proto::peer::v1::{self as pb, BackupResponse};
@@ -29,6 +29,7 @@ use quipu_proto::v1::{BackupStatus, RestoreWithRequest};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::ClusterNode;
+use node_runtime::jobs::{Job, Pause, Tick};
 use node_runtime::limits;
 
 #[derive(Default)]
@@ -53,31 +54,65 @@ pub enum StepError {
 
 type StepResult<T> = Result<T, StepError>;
 
-impl ClusterNode {
-    pub(super) async fn run_backup(self: Arc<Self>) {
-        self.spawn(self.clone().check_fence_at_start());
-        self.spawn(self.clone().resume_restores());
-        drop(self.watch_metadata().wait_for(|it| it.settings().object_store().is_some()).await);
-        self.spawn(self.clone().run_rounds());
-        self.spawn(self.clone().run_collections());
-        self.spawn(self.clone().run_store_scrubs(Job::Check));
-        self.spawn(self.clone().run_store_scrubs(Job::Scrub));
+/// Asks the metadata's leader for a round when a pass of this node waits for one, and keeps the
+/// backup's metrics current.
+struct RoundRequests {
+    node: Arc<ClusterNode>,
+    is_wanted: bool,
+    /// The backup's folder, and since when this node has known it to be in use.
+    folder: ClusterId,
+    on_since_ms: u64,
+}
+
+pub(super) async fn start_jobs(node: Arc<ClusterNode>) {
+    node.jobs.spawn(node.clone().check_fence_at_start());
+    node.jobs.start(restore::Resumer { node: node.clone() });
+    let has_store = |metadata: &Arc<MetadataState>| metadata.settings().object_store().is_some();
+    drop(node.watch_metadata().wait_for(has_store).await);
+    node.jobs.start(rounds::RoundJob::new(&node));
+    for job in [StoreJob::Collection, StoreJob::Check, StoreJob::Scrub] {
+        node.jobs.start(jobs::StoreMaintenance::new(&node, job));
+    }
+    node.jobs.start(RoundRequests {
+        node: node.clone(),
         // This node purges nothing before it has heard of a round.
-        self.archive.round_wanted.notify_one();
-        let mut since = (self.archive.folder(), self.clock().now_ms());
-        loop {
-            let wanted = timeout(limits::CLEANER_INTERVAL, self.archive.round_wanted.notified());
-            if wanted.await.is_ok() {
-                drop(self.ask_leader(Step::Now(true)).await);
-                sleep(limits::BACKUP_PAUSE_MIN).await;
-            }
-            if !self.archive.is_on() || self.archive.folder() != since.0 {
-                since = (self.archive.folder(), self.clock().now_ms());
-            }
-            self.set_backup_metrics(since.1);
-        }
+        is_wanted: true,
+        folder: node.archive.folder(),
+        on_since_ms: node.clock().now_ms(),
+    });
+}
+
+impl Job for RoundRequests {
+    fn name(&self) -> &'static str {
+        "backup_requests"
     }
 
+    async fn tick(&mut self) -> Tick {
+        let node = &self.node;
+        if std::mem::take(&mut self.is_wanted) {
+            // A pass that gets no round asks again.
+            drop(node.ask_leader(Step::Now(true)).await);
+            sleep(limits::BACKUP_PAUSE_MIN).await;
+        }
+        if !node.archive.is_on() || node.archive.folder() != self.folder {
+            self.folder = node.archive.folder();
+            self.on_since_ms = node.clock().now_ms();
+        }
+        node.set_backup_metrics(self.on_since_ms);
+        Ok(())
+    }
+
+    fn pause(&self) -> Pause {
+        Pause::up_to(limits::CLEANER_INTERVAL)
+    }
+
+    async fn wakeup(&mut self) {
+        self.node.archive.round_wanted.notified().await;
+        self.is_wanted = true;
+    }
+}
+
+impl ClusterNode {
     /// Asks for a round, and waits until the backup has all that is committed now, or until the
     /// deadline. Returns the moment that a round without problems must reach for that: a group that
     /// has missed a moment's round is cut by its leader's clock, which may be ahead.

@@ -19,11 +19,12 @@ use parking_lot::Mutex;
 use quipu_proto::peer::v1::backup_request::Step;
 use quipu_proto::peer::v1::{self as pb, GroupBackup, Manifest, Suspect};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::Instant;
 
 use super::status::{Report, recorded_status};
 use super::{StepResult, failed};
 use crate::cluster_node::ClusterNode;
+use node_runtime::jobs::{Pause, Tick};
 use node_runtime::limits;
 
 /// Each request to the store has a deadline of its own, and a dead node ends the wait.
@@ -67,58 +68,121 @@ struct Outcome {
     is_complete: bool,
 }
 
-impl ClusterNode {
-    pub(super) async fn run_rounds(self: Arc<Self>) {
-        let (rounds, mut pause) = (&self.backup.rounds, limits::BACKUP_PAUSE_MIN);
-        let (mut last, mut succeeded) = (None, Instant::now());
-        loop {
-            // A recovery's topics are hidden for a moment, and are no deleted ones.
-            if !self.leads_metadata() || !self.archive.is_on() || self.is_recovering() {
-                rounds.latest.send_replace(None);
-                sleep(limits::CLEANER_INTERVAL).await;
-                succeeded = Instant::now();
-                continue;
+/// Runs the rounds while this node leads the metadata.
+pub(super) struct RoundJob {
+    node: Arc<ClusterNode>,
+    /// The newest manifest that this node has known, and its folder.
+    last: Option<(ClusterId, Arc<Manifest>)>,
+    /// The end of the last round without a failure, or of the last time that none was due.
+    succeeded: Instant,
+    /// The pause after an incomplete round, which doubles up to the interval.
+    backoff: Duration,
+    /// `None` while this node runs no rounds.
+    next: Option<NextRound>,
+}
+
+/// When the next round begins, and the settings by which that was decided.
+#[derive(Clone, Copy)]
+struct NextRound {
+    at: Instant,
+    interval: Duration,
+    folder: ClusterId,
+}
+
+impl RoundJob {
+    pub(super) fn new(node: &Arc<ClusterNode>) -> Self {
+        let backoff = limits::BACKUP_PAUSE_MIN;
+        Self { node: node.clone(), last: None, succeeded: Instant::now(), backoff, next: None }
+    }
+
+    /// Tells all nodes how far the backup is.
+    async fn announce(&mut self, folder: ClusterId, problems: Vec<String>) {
+        let node = &self.node;
+        let latest = node.backup.rounds.latest.borrow().clone();
+        self.last = latest.or(self.last.take()).filter(|(own, _)| *own == folder);
+        // A new leader's callers must not take this round for the one that they asked for.
+        if node.leads_metadata() && node.archive.folder() == folder {
+            let progress = node.progress_of(Report {
+                latest: self.last.as_ref().map(|(_, latest)| &**latest),
+                problems,
+                is_lost: node.backup.rounds.is_lost.load(Ordering::Relaxed),
+            });
+            node.ask_all(Step::Progress(progress), limits::CALL_WITHIN).await;
+        }
+    }
+}
+
+impl node_runtime::jobs::Job for RoundJob {
+    fn name(&self) -> &'static str {
+        "backup_round"
+    }
+
+    async fn tick(&mut self) -> Tick {
+        let node = self.node.clone();
+        if self.next.take().is_none() {
+            self.succeeded = Instant::now();
+        }
+        // A recovery's topics are hidden for a moment, and are no deleted ones.
+        if !node.leads_metadata() || !node.archive.is_on() || node.is_recovering() {
+            node.backup.rounds.latest.send_replace(None);
+            return Ok(());
+        }
+        let began = Instant::now();
+        let folder = node.archive.folder();
+        let mut outcome = Outcome::default();
+        if let Err(error) = Box::pin(node.round(folder, &mut outcome)).await {
+            outcome.failures.push(error.to_string());
+        }
+        let Outcome { failures, behind, is_complete } = outcome;
+        let failure = (!failures.is_empty()).then(|| failures.join("; "));
+        match &failure {
+            None => {
+                self.succeeded = Instant::now();
+                node.record_job(folder, Job::Round, Ok(0)).await;
             }
-            let (began, folder, mut outcome) =
-                (Instant::now(), self.archive.folder(), Outcome::default());
-            if let Err(error) = Box::pin(self.round(folder, &mut outcome)).await {
-                outcome.failures.push(error.to_string());
+            Some(failure) if self.succeeded.elapsed() >= limits::BACKUP_FAILING_AFTER => {
+                node.record_job(folder, Job::Round, Err(failure.clone())).await;
             }
-            let Outcome { failures, behind, is_complete } = outcome;
-            if failures.is_empty() {
-                succeeded = Instant::now();
-                self.record_job(folder, Job::Round, Ok(0)).await;
-            } else if succeeded.elapsed() >= limits::BACKUP_FAILING_AFTER {
-                self.record_job(folder, Job::Round, Err(failures.join("; "))).await;
-            }
-            last = rounds.latest.borrow().clone().or(last).filter(|(own, _)| *own == folder);
-            // A new leader's callers must not take this round for the one that they asked for.
-            if self.leads_metadata() && self.archive.folder() == folder {
-                let progress = self.progress_of(Report {
-                    latest: last.as_ref().map(|(_, latest)| &**latest),
-                    problems: failures.into_iter().chain(behind).collect(),
-                    is_lost: rounds.is_lost.load(Ordering::Relaxed),
-                });
-                self.ask_all(Step::Progress(progress), limits::CALL_WITHIN).await;
-            }
-            let interval = Duration::from_millis(self.metadata().settings().backup_interval_ms());
-            pause = if is_complete { limits::BACKUP_PAUSE_MIN } else { interval.min(pause * 2) };
-            let (mut settings, next) = (self.watch_metadata(), Instant::now() + pause);
-            let is_changed = |it: &Arc<MetadataState>| {
-                Duration::from_millis(it.settings().backup_interval_ms()) != interval
-                    || it.backup_folder() != folder
-            };
-            let next = if is_complete { began + interval } else { next };
-            sleep(limits::BACKUP_PAUSE_MIN).await;
-            tokio::select! {
-                biased;
-                () = rounds.wanted.notified() => {}
-                _ = settings.wait_for(is_changed) => {}
-                () = sleep_until(next) => {}
-            }
+            Some(_) => {}
+        }
+        self.announce(folder, failures.into_iter().chain(behind).collect()).await;
+        let interval = interval_of(&node.metadata());
+        self.backoff =
+            if is_complete { limits::BACKUP_PAUSE_MIN } else { interval.min(self.backoff * 2) };
+        let at = if is_complete { began + interval } else { Instant::now() + self.backoff };
+        self.next = Some(NextRound { at, interval, folder });
+        failure.map_or(Ok(()), |failure| Err(failure.into()))
+    }
+
+    fn pause(&self) -> Pause {
+        match self.next {
+            Some(next) => Pause {
+                min: limits::BACKUP_PAUSE_MIN,
+                max: next.at.saturating_duration_since(Instant::now()),
+            },
+            None => Pause::up_to(limits::CLEANER_INTERVAL),
         }
     }
 
+    async fn wakeup(&mut self) {
+        let Some(next) = self.next else { return std::future::pending().await };
+        let mut metadata = self.node.watch_metadata();
+        let is_changed = |metadata: &Arc<MetadataState>| {
+            interval_of(metadata) != next.interval || metadata.backup_folder() != next.folder
+        };
+        tokio::select! {
+            biased;
+            () = self.node.backup.rounds.wanted.notified() => {}
+            _ = metadata.wait_for(is_changed) => {}
+        }
+    }
+}
+
+fn interval_of(metadata: &MetadataState) -> Duration {
+    Duration::from_millis(metadata.settings().backup_interval_ms())
+}
+
+impl ClusterNode {
     /// Returns a moment after all that is committed, which the next round will reach.
     pub(super) fn want_round(&self) -> StepResult<u64> {
         let rounds = &self.backup.rounds;

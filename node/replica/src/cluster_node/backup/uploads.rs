@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use super::bases::Need;
 use super::{StepResult, failed};
-use crate::cluster_node::{ClusterNode, Replica, ReplicaKind};
+use crate::cluster_node::{ClusterNode, Replica, ReplicaKind, upkeep};
 use node_partition::{Partition, PartitionView};
 use node_raft::{LogCommandBytes, Role};
 use node_runtime::admission::Work;
@@ -262,7 +262,7 @@ impl ClusterNode {
     /// What a restored partition must do before it may serve.
     fn awaited_by_restore(&self, partition: &Partition, view: &PartitionView) -> Option<String> {
         let metadata = self.metadata();
-        let policy = self.clean_policy(&metadata, partition)?;
+        let policy = upkeep::clean_policy(self, &metadata, partition)?;
         let is_tiered = policy.config.is_tiered() && self.archive.is_on();
         let what = match view.sealed.as_ref().is_some_and(|it| it.erased.has_inherited()) {
             _ if policy.recalls => "its records are being downloaded",

@@ -6,47 +6,66 @@ use std::sync::Arc;
 
 use node_core::ids::GroupId;
 use node_core::transactions::{Action, Command, Transaction};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::cluster_node::{ClusterNode, Replica};
 use node_raft::Role;
+use node_runtime::jobs::{Job, Pause, Tick};
 use node_runtime::limits;
 
-impl ClusterNode {
-    pub(in crate::cluster_node) async fn maintain_transactions(self: Arc<Self>) {
-        let mut due_at = BTreeMap::new();
-        loop {
-            let until = Instant::now() + self.registry.scan_pause(limits::SCAN_PAUSE_PER_GROUP);
-            sleep(limits::TRANSACTIONS_CHECK_INTERVAL).await;
-            while Instant::now() < until {
-                self.visit_leaders(self.registry.coordinators());
-                sleep(limits::TRANSACTIONS_CHECK_INTERVAL).await;
-            }
-            let (now, known) = (Instant::now(), std::mem::take(&mut due_at));
-            for open in self.visit_leaders(self.registry.all()) {
-                let (transaction, group) = &open;
-                let next = now
-                    + if transaction.id.is_some() {
-                        limits::ORPHAN_CHECK_INTERVAL
-                    } else {
-                        limits::ATOMIC_APPEND_TIMEOUT
-                    };
-                let mut due = known.get(&open).copied().unwrap_or(next);
-                if due <= now {
-                    due = next;
-                    let action = Action::Resolve { participants: vec![*group], commit: None };
-                    let (node, command) =
-                        (self.clone(), Command::Named(transaction.clone(), action));
-                    self.spawn(async move { drop(node.coordinate(command, next).await) });
-                }
-                due_at.insert(open, due);
-            }
+pub(in crate::cluster_node) struct Orphans {
+    node: Arc<ClusterNode>,
+    /// When each open transaction of a group is resolved, unless its marker comes first.
+    due_at: BTreeMap<(Transaction, GroupId), Instant>,
+    /// Until then, ticks visit only the coordinators, since a node may have many partitions.
+    next_scan: Instant,
+}
+
+impl Job for Orphans {
+    fn name(&self) -> &'static str {
+        "orphans"
+    }
+
+    async fn tick(&mut self) -> Tick {
+        let (node, now) = (&self.node, Instant::now());
+        if now < self.next_scan {
+            self.visit_leaders(node.registry.coordinators());
+            return Ok(());
         }
+        let known = std::mem::take(&mut self.due_at);
+        for open in self.visit_leaders(node.registry.all()) {
+            let (transaction, group) = &open;
+            let next = match transaction.id {
+                Some(_) => now + limits::ORPHAN_CHECK_INTERVAL,
+                None => now + limits::ATOMIC_APPEND_TIMEOUT,
+            };
+            let mut due = known.get(&open).copied().unwrap_or(next);
+            if due <= now {
+                due = next;
+                let action = Action::Resolve { participants: vec![*group], commit: None };
+                let command = Command::Named(transaction.clone(), action);
+                let caller = node.clone();
+                node.jobs.spawn(async move { drop(caller.coordinate(command, next).await) });
+            }
+            self.due_at.insert(open, due);
+        }
+        self.next_scan = Instant::now() + node.registry.scan_pause(limits::SCAN_PAUSE_PER_GROUP);
+        Ok(())
+    }
+
+    fn pause(&self) -> Pause {
+        Pause::up_to(limits::TRANSACTIONS_CHECK_INTERVAL)
+    }
+}
+
+impl Orphans {
+    pub(in crate::cluster_node) fn new(node: &Arc<ClusterNode>) -> Self {
+        Self { node: node.clone(), due_at: BTreeMap::new(), next_scan: Instant::now() }
     }
 
     /// Returns what is open in each group that this node leads. A coordinator that has inherited
     /// transactions gets its task here, since no request may come to start it.
-    fn visit_leaders(self: &Arc<Self>, replicas: Vec<Arc<Replica>>) -> Vec<(Transaction, GroupId)> {
+    fn visit_leaders(&self, replicas: Vec<Arc<Replica>>) -> Vec<(Transaction, GroupId)> {
         let mut all = Vec::new();
         for replica in replicas {
             let group = replica.local_replica().group;
@@ -56,7 +75,7 @@ impl ClusterNode {
             } else if let Some(table) = replica.groups() {
                 open.extend(table.read().pending_commits().iter().map(|it| it.transaction.clone()));
                 if !table.read().transactions().active().is_empty() {
-                    drop(self.transaction_queue(group));
+                    drop(self.node.transaction_queue(group));
                 }
             }
             if !open.is_empty() && replica.raft().role() == Role::Leader {

@@ -1,17 +1,16 @@
 //! The background work of feature level 8, and what a node remembers of it across restarts.
 //!
 //! - `cleaning`: runs the passes of the partitions that this node leads.
-//! - `placement`: whether their blocks belong on the nodes or in the object store.
-//! - `erasures`: hides keys, reports their removal, and sweeps the files.
+//! - `erasures`: hides erased keys; `sweeps`: reports their removal, and sweeps the files.
 //! - `scrubs`: schedules scrubs; `replica_scrub`: checks one replica.
 //! - `report`: the state of all this, on this node and in the cluster.
 
 mod cleaning;
 mod erasures;
-mod placement;
 mod replica_scrub;
 mod report;
 mod scrubs;
+mod sweeps;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,11 +19,17 @@ use std::time::Duration;
 use node_core::codec::{DecodeError, Reader, Writer};
 use node_core::features::FeatureLevel;
 use node_core::ids::{GroupId, ReplicaId};
+use node_core::metadata::MetadataState;
 use parking_lot::Mutex;
 use quipu_proto::v1;
 use tokio::sync::Notify;
 
-pub use self::report::IntegritySurvey;
+use self::cleaning::Cleaning;
+pub(super) use self::cleaning::clean_policy;
+use self::erasures::Hiding;
+pub use self::report::{Integrity, IntegritySurvey};
+use self::scrubs::{BackgroundScrubs, Verifications};
+use self::sweeps::Sweeps;
 use super::ClusterNode;
 use node_partition::PassKind;
 use node_partition::findings::Findings;
@@ -49,7 +54,6 @@ struct State {
     /// By topic; the background scrub has none.
     scrubs: BTreeMap<Option<String>, v1::Scrub>,
     damage: BTreeMap<GroupId, (ReplicaId, String)>,
-    sweep_failure: Option<String>,
     /// A sweep has met a damaged entry.
     wants_scrub: bool,
     /// The node's repairs up to the end of the last scrub.
@@ -70,48 +74,61 @@ struct Stored {
     scrub_group: u32,
 }
 
-impl ClusterNode {
-    pub(super) async fn run_upkeep(self: Arc<Self>) {
-        drop(self.watch_metadata().wait_for(|it| it.level() >= FeatureLevel::BLOCKS).await);
-        let engine = self.node_ctx.engine.clone();
-        let row =
-            run_blocking(WorkClass::Upkeep, move || row::get(&*engine, &keys::upkeep())).await;
-        let found = match row.map(|body| body.map(|body| Stored::read(Reader::new("upkeep", body))))
-        {
-            Ok(None) => Stored { since_ms: self.clock().now_ms(), ..Stored::default() },
-            Ok(Some(Ok(found))) => found,
-            // Everything is due.
-            Ok(Some(Err(_))) | Err(_) => Stored::default(),
-        };
-        self.store_upkeep(|stored| *stored = found);
-        self.spawn(self.clone().run_cleaner(PassKind::Full));
-        self.spawn(self.clone().run_cleaner(PassKind::Seal));
-        self.spawn(self.clone().run_hiding());
-        self.spawn(self.clone().run_sweeps());
-        self.spawn(self.clone().run_scrubs());
-        self.spawn(self.clone().run_verifications());
+pub(super) async fn start_jobs(node: Arc<ClusterNode>) {
+    let has_blocks = |metadata: &Arc<MetadataState>| metadata.level() >= FeatureLevel::BLOCKS;
+    drop(node.watch_metadata().wait_for(has_blocks).await);
+    let engine = node.node_ctx.engine.clone();
+    let row = run_blocking(WorkClass::Upkeep, move || row::get(&*engine, &keys::upkeep())).await;
+    let found = match row.map(|body| body.map(|body| Stored::read(Reader::new("upkeep", body)))) {
+        Ok(None) => Stored { since_ms: node.clock().now_ms(), ..Stored::default() },
+        Ok(Some(Ok(found))) => found,
+        // Everything is due.
+        Ok(Some(Err(_))) | Err(_) => Stored::default(),
+    };
+    store(&node, |stored| *stored = found);
+    node.jobs.start(Cleaning::new(&node, PassKind::Full));
+    node.jobs.start(Cleaning::new(&node, PassKind::Seal));
+    node.jobs.start(Hiding::new(&node));
+    node.jobs.start(Sweeps::new(&node));
+    node.jobs.start(BackgroundScrubs { node: node.clone() });
+    node.jobs.start(Verifications { node: node.clone() });
+}
+
+/// The pause between two visits of all replicas.
+fn scan_interval(node: &ClusterNode) -> Duration {
+    node.registry.scan_pause(limits::CLEANER_INTERVAL_EACH).max(limits::CLEANER_INTERVAL)
+}
+
+/// If a crash loses the write, work is only repeated.
+fn store(node: &ClusterNode, change: impl FnOnce(&mut Stored)) {
+    let stored = &mut node.upkeep.state.lock().stored;
+    change(stored);
+    let mut writer = Writer::default();
+    writer.u8(VERSION);
+    writer.u64(stored.since_ms);
+    writer.option(stored.swept_ms, Writer::u64);
+    writer.option(stored.scrubbed_ms, Writer::u64);
+    writer.u32(stored.scrub_group);
+    let mut batch = WriteBatch::new();
+    row::put(&mut batch, keys::upkeep(), &writer.finish());
+    node.writer().submit(WriteRequest { batch, sync: false, done: Box::new(drop) });
+}
+
+impl Upkeep {
+    fn update_scrub(&self, topic: &Option<String>, change: impl FnOnce(&mut v1::Scrub)) {
+        change(self.state.lock().scrubs.entry(topic.clone()).or_default());
     }
 
-    pub fn findings(&self) -> &Findings {
-        &self.upkeep.findings
-    }
-
-    fn upkeep_pause(&self) -> Duration {
-        self.registry.scan_pause(limits::CLEANER_INTERVAL_EACH).max(limits::CLEANER_INTERVAL)
-    }
-
-    /// If a crash loses the write, work is only repeated.
-    fn store_upkeep(&self, change: impl FnOnce(&mut Stored)) {
-        let (stored, mut writer) = (&mut self.upkeep.state.lock().stored, Writer::default());
-        change(stored);
-        writer.u8(VERSION);
-        writer.u64(stored.since_ms);
-        writer.option(stored.swept_ms, Writer::u64);
-        writer.option(stored.scrubbed_ms, Writer::u64);
-        writer.u32(stored.scrub_group);
-        let mut batch = WriteBatch::new();
-        row::put(&mut batch, keys::upkeep(), &writer.finish());
-        self.writer().submit(WriteRequest { batch, sync: false, done: Box::new(drop) });
+    /// Queues a scrub of this node's replicas of a topic, unless one runs or too many wait.
+    fn verify(&self, topic: String) {
+        let scrubs = &mut self.state.lock().scrubs;
+        let topic = Some(topic);
+        let is_full = scrubs.len() >= limits::VERIFICATIONS_MAX;
+        scrubs.retain(|other, scrub| !(scrub.done && (is_full || *other == topic)));
+        if scrubs.len() < limits::VERIFICATIONS_MAX {
+            scrubs.entry(topic).or_default();
+            self.verify_now.notify_one();
+        }
     }
 }
 

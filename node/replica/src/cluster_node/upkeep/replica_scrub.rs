@@ -154,7 +154,7 @@ impl ReplicaScrub<'_> {
     async fn end_step(&self, (permit, began): (Permit, Instant), bytes: usize) {
         drop(permit);
         self.node.metrics().repair.scrubbed_bytes.inc_by(bytes as u64);
-        self.node.update_scrub(self.topic, |scrub| {
+        self.node.upkeep.update_scrub(self.topic, |scrub| {
             scrub.bytes_done += bytes as u64;
             // The estimate has only the records.
             scrub.bytes_total = scrub.bytes_total.max(scrub.bytes_done);

@@ -10,53 +10,85 @@ use quipu_proto::peer::v1 as pb;
 use quipu_proto::v1;
 
 use super::erasures::due_ms;
+use super::sweeps;
 use crate::cluster_node::{ClusterNode, ReplicaKind};
+use node_partition::findings::Findings;
 use node_runtime::limits;
+
+/// What a node knows of its scrubs, sweeps and repairs.
+pub struct Integrity<'a> {
+    pub(in crate::cluster_node) node: &'a ClusterNode,
+}
 
 /// What each member has answered, by its id.
 pub struct IntegritySurvey(Vec<(u64, NodeUuid, Option<pb::SurveyIntegrityResponse>)>);
 
-impl ClusterNode {
+impl Integrity<'_> {
+    /// The damage that scrubs and reads have found.
+    pub fn findings(&self) -> &Findings {
+        &self.node.upkeep.findings
+    }
+
+    /// What scrubs could not repair, in the replicas that are still here.
+    pub fn damage(&self) -> Vec<String> {
+        let damage = &mut self.node.upkeep.state.lock().damage;
+        damage.retain(|group, (id, _)| self.node.registry.replica_id(*group) == Some(*id));
+        damage.values().map(|(_, text)| text.clone()).collect()
+    }
+
+    /// The ids of the open erasures whose time is over.
+    pub fn overdue_erasures(&self) -> Vec<u64> {
+        let metadata = self.node.metadata();
+        let now_ms = self.node.clock().now_ms();
+        metadata
+            .open_erasures()
+            .filter(|(_, erasure)| due_ms(&metadata, erasure) < now_ms)
+            .map(|(id, _)| id)
+            .collect()
+    }
+
     /// Also begins to verify a topic, if one is named.
-    pub fn own_integrity(&self, verify: Option<String>) -> pb::SurveyIntegrityResponse {
-        verify.into_iter().for_each(|topic| self.verify(topic));
-        let erasure_id = self.metadata().erasures().last_key_value().map_or(0, |(id, _)| *id);
+    pub fn own_report(&self, verify: Option<String>) -> pb::SurveyIntegrityResponse {
+        verify.into_iter().for_each(|topic| self.node.upkeep.verify(topic));
+        let erasure_id = self.node.metadata().erasures().last_key_value().map_or(0, |(id, _)| *id);
         let replicas = self.erasing_replicas();
         let damage = self.damage().into_iter().take(limits::REPORTED_PARTITIONS_MAX).collect();
-        let state = self.upkeep.state.lock();
+        let state = self.node.upkeep.state.lock();
         let verifications =
             state.scrubs.iter().filter_map(|(topic, it)| Some((topic.clone()?, it.clone())));
         let node = Some(v1::NodeIntegrity {
-            node_id: self.label().0,
+            node_id: self.node.label().0,
             scrubbed_ms: state.stored.scrubbed_ms,
             swept_ms: state.stored.swept_ms,
             scrub: state.scrubs.get(&None).cloned(),
             verifications: verifications.collect(),
-            repaired: self.findings().repaired().0,
+            repaired: self.node.upkeep.findings.repaired().0,
             damage,
         });
         pb::SurveyIntegrityResponse {
             node,
             replicas,
             erasure_id,
-            sweep_failure: state.sweep_failure.clone(),
+            sweep_failure: self.sweep_failure(),
         }
     }
 
-    /// Calls [`own_integrity`](Self::own_integrity) on all live nodes.
-    pub async fn survey_integrity(&self, verify: Option<&str>) -> IntegritySurvey {
+    /// Calls [`own_report`](Self::own_report) on all live nodes.
+    pub async fn survey(&self, verify: Option<&str>) -> IntegritySurvey {
         let mut members =
-            Vec::from_iter(self.metadata().members().map(|(uuid, it)| (it.label.0, uuid)));
+            Vec::from_iter(self.node.metadata().members().map(|(uuid, it)| (it.label.0, uuid)));
         members.sort_unstable();
         let answers = members.into_iter().map(|(id, uuid)| async move {
             let verify = verify.map(str::to_owned);
-            if uuid == self.me() {
-                return (id, uuid, Some(self.own_integrity(verify)));
+            if uuid == self.node.me() {
+                return (id, uuid, Some(self.own_report(verify)));
             }
-            let Some(link) = self.peer(uuid).filter(|_| self.liveness.is_alive(uuid)) else {
+            let Some(link) = self.node.peer(uuid).filter(|_| self.node.liveness.is_alive(uuid))
+            else {
                 return (id, uuid, None);
             };
-            let request = pb::SurveyIntegrityRequest { cluster_id: self.cluster_id.into(), verify };
+            let request =
+                pb::SurveyIntegrityRequest { cluster_id: self.node.cluster_id.into(), verify };
             (id, uuid, link.integrity(request).await.ok())
         });
         IntegritySurvey(join_all(answers).await)
@@ -64,28 +96,29 @@ impl ClusterNode {
 
     /// Why this node's last sweep has failed.
     pub fn sweep_failure(&self) -> Option<String> {
-        self.upkeep.state.lock().sweep_failure.clone()
+        self.node.jobs.last_error(sweeps::NAME)
     }
 
     fn erasing_replicas(&self) -> Vec<pb::ErasingReplica> {
-        let topics =
-            BTreeSet::from_iter(self.metadata().open_erasures().map(|it| it.1.request.topic_id));
+        let topics = BTreeSet::from_iter(
+            self.node.metadata().open_erasures().map(|it| it.1.request.topic_id),
+        );
         let mut found = Vec::new();
-        self.registry.each_local_replica(|replica| match replica.kind {
+        self.node.registry.each_local_replica(|replica| match replica.kind {
             ReplicaKind::Partition { topic_id, number, .. } if topics.contains(&topic_id) => {
                 found.push((replica.group, topic_id, number));
             }
             _ => {}
         });
         let described = found.into_iter().map(|(group, topic_id, partition)| {
-            let open = self.registry.partition(group);
+            let open = self.node.registry.partition(group);
             let failure = open.as_ref().and_then(|it| it.clean_failure()).map(|it| it.to_string());
             pb::ErasingReplica {
                 topic_id: Bytes::copy_from_slice(topic_id.0.as_bytes()),
                 partition,
                 hidden_id: open.as_ref().map_or(0, |it| it.view().erasure_id()),
                 removed_id: open.as_ref().map_or(0, |it| it.removed_erasure_id()),
-                failure: failure.or_else(|| self.registry.why_closed(group)),
+                failure: failure.or_else(|| self.node.registry.why_closed(group)),
                 is_open: open.is_some(),
             }
         });

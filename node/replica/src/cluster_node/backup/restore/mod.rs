@@ -29,6 +29,7 @@ use tokio::time::{Instant, sleep, timeout};
 pub(super) use self::seed::Seeds;
 use super::{StepResult, failed, refused};
 use crate::cluster_node::ClusterNode;
+use node_runtime::jobs::{Job, Pause, Tick};
 use node_runtime::limits;
 
 type Progress = watch::Sender<StepResult<RestoreProgress>>;
@@ -47,6 +48,42 @@ struct Running {
 struct Asked {
     request: RestoreRequest,
     options: RestoreOptions,
+}
+
+/// Goes on with the restore of an earlier leader, and with a recovery.
+pub(super) struct Resumer {
+    pub(super) node: Arc<ClusterNode>,
+}
+
+impl Job for Resumer {
+    fn name(&self) -> &'static str {
+        "restore"
+    }
+
+    async fn tick(&mut self) -> Tick {
+        let node = &self.node;
+        let running = node.metadata().restores().running.clone().filter(|_| node.leads_metadata());
+        let Some(restore) = running else { return Ok(()) };
+        if restore.plan.is_empty() {
+            Box::pin(node.finish_recovery()).await?;
+        } else if let Ok(call) = RestoreWithRequest::decode(restore.request)
+            && !node.backup.restores.is_busy()
+        {
+            let running = &mut *node.backup.restores.0.lock();
+            running.take_if(|running| running.asked_at.elapsed() > limits::RESTORE_POLL * 2);
+            running.get_or_insert_with(|| node.spawn_restore_if(&call.into(), true));
+        }
+        Ok(())
+    }
+
+    fn pause(&self) -> Pause {
+        Pause { min: limits::BACKUP_PAUSE_MIN, max: Pause::UNTIL_WOKEN.max }
+    }
+
+    async fn wakeup(&mut self) {
+        let mut changes = self.node.watch_metadata();
+        drop(changes.wait_for(|metadata| metadata.restores().running.is_some()).await);
+    }
 }
 
 impl ClusterNode {
@@ -100,27 +137,6 @@ impl ClusterNode {
         progress
     }
 
-    /// Goes on with the restore of an earlier leader, and with a recovery.
-    pub(super) async fn resume_restores(self: Arc<Self>) {
-        let mut changes = self.watch_metadata();
-        while changes.wait_for(|it| it.restores().running.is_some()).await.is_ok() {
-            let running =
-                self.metadata().restores().running.clone().filter(|_| self.leads_metadata());
-            if running.as_ref().is_some_and(|restore| restore.plan.is_empty()) {
-                if let Err(error) = Box::pin(self.finish_recovery()).await {
-                    tracing::debug!(%error, "the topics of the recovery don't serve yet");
-                }
-            } else if let Some(Ok(call)) = running.map(|it| RestoreWithRequest::decode(it.request))
-                && !self.backup.restores.is_busy()
-            {
-                let running = &mut *self.backup.restores.0.lock();
-                running.take_if(|it| it.asked_at.elapsed() > limits::RESTORE_POLL * 2);
-                running.get_or_insert_with(|| self.spawn_restore_if(&call.into(), true));
-            }
-            sleep(limits::BACKUP_PAUSE_MIN).await;
-        }
-    }
-
     pub(super) fn is_recovering(&self) -> bool {
         let metadata = self.metadata();
         metadata.cluster_id() != Some(self.cluster_id)
@@ -149,7 +165,7 @@ impl ClusterNode {
         let running =
             Running { asked: asked.clone(), progress: progress.clone(), asked_at: Instant::now() };
         let (node, asked) = (self.clone(), asked.clone());
-        self.spawn(async move {
+        self.jobs.spawn(async move {
             let is_followed = |it: &Running| {
                 it.asked_at.elapsed() <= limits::RESTORE_ABANDONED_AFTER
                     || node.metadata().restores().running.is_some()

@@ -1,23 +1,43 @@
-//! Decides where the blocks of a partition belong. Pure.
+//! Derives from the metadata what the cleaner must do for a partition, and where its blocks belong.
+//! Pure.
 //!
 //! Invariant: without the tier, the nodes have all records. Such a partition has remote segments
 //! only as copies of its log, which shorten the backup's chains.
 
 use node_core::features::FeatureLevel;
-use node_core::metadata::MetadataState;
-use node_core::topic_config::TopicConfig;
+use node_core::metadata::{MetadataState, TopicRecord};
+use node_core::partition::Sealed;
+use node_core::partition::retention::Retention;
+use node_core::topic_config::{Compaction, TopicConfig};
 use node_core::zoo::{self, Bug};
 
-use node_partition::PartitionView;
+use crate::PartitionView;
+use node_runtime::limits;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Placement {
+/// What the metadata asks of a partition's cleaner.
+#[derive(Debug, Clone)]
+pub struct CleanPolicy {
+    pub config: TopicConfig,
+    pub compaction: Option<Compaction>,
+    /// The last erasure that should wait no longer.
+    pub erasure_id_due: u64,
     /// New blocks go to the object store.
     pub uploads: bool,
-    /// The remote blocks must become local first.
+    /// The remote blocks must become local BEFORE any pass.
     pub recalls: bool,
+    /// Of the entries that the object store has too.
+    pub local_retention: Retention,
+    pub backup_interval_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Placement {
+    /// New blocks go to the object store.
+    uploads: bool,
+    /// The remote blocks must become local first.
+    recalls: bool,
     /// Its blocks take the place of the log, so they go to the store only with the tier.
-    pub stays_local: bool,
+    stays_local: bool,
 }
 
 /// What the placement depends on.
@@ -34,8 +54,53 @@ struct Facts {
     can_recall: bool,
 }
 
+impl CleanPolicy {
+    /// `None` if the partition has nothing to do with the cleaner.
+    pub fn of(
+        metadata: &MetadataState,
+        topic: &TopicRecord,
+        view: &PartitionView,
+        now_ms: u64,
+    ) -> Option<Self> {
+        let config = &topic.config;
+        let Placement { uploads, recalls, stays_local } = Placement::of(metadata, config, view);
+        if !stays_local && !uploads && view.sealed.is_none() {
+            return None;
+        }
+        // The erasures whose records are hidden, and not removed yet.
+        let hidden = view
+            .sealed
+            .as_ref()
+            .map_or(0..0, |sealed| sealed.last_pass.erased_id_last + 1..sealed.erased.id_last + 1);
+        let due = metadata.erasures().range(hidden).rfind(|(_, erasure)| {
+            erasure.request.topic_id == topic.id
+                && erasure.request.has_used(limits::ERASURE_PASS_DIVISOR, now_ms)
+        });
+        Some(CleanPolicy {
+            config: config.clone(),
+            compaction: config.compaction(metadata.settings()),
+            erasure_id_due: due.map_or(0, |(id, _)| *id),
+            uploads,
+            recalls,
+            local_retention: match uploads {
+                true => config.local_retention(metadata.settings()),
+                false => Retention::default(),
+            },
+            backup_interval_ms: metadata.settings().backup_interval_ms(),
+        })
+    }
+
+    /// Whether the topic has got its key index or its proofs after some block was made.
+    pub(super) fn outdates(&self, sealed: &Sealed) -> bool {
+        let tree_end = sealed.frontier.as_ref().map_or(0, |frontier| frontier.size());
+        let lacks_tree = tree_end.max(sealed.offsets.start) < sealed.offsets.end;
+        (self.config.keys_indexed && sealed.lacks_pointers)
+            || (self.config.has_proofs() && lacks_tree)
+    }
+}
+
 impl Placement {
-    pub(super) fn of(metadata: &MetadataState, config: &TopicConfig, view: &PartitionView) -> Self {
+    fn of(metadata: &MetadataState, config: &TopicConfig, view: &PartitionView) -> Self {
         let can_recall =
             metadata.level() >= FeatureLevel::BACKUP_RECORD && !zoo::is(Bug::UntieredStaysRemote);
         let needs_full_pass = view.sealed.as_ref().is_some_and(|sealed| {
