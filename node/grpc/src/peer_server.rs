@@ -123,7 +123,7 @@ impl pb::peer_server::Peer for PeerServer {
         request: Request<pb::SurveyIntegrityRequest>,
     ) -> Answer<pb::SurveyIntegrityResponse> {
         let pb::SurveyIntegrityRequest { cluster_id, verify } = request.into_inner();
-        Ok(Response::new(cluster_node(&self.0, &cluster_id)?.integrity().own_report(verify)))
+        Ok(Response::new(cluster_node(&self.0, &cluster_id)?.lifecycle().own_report(verify)))
     }
 
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Answer<pb::BackupResponse> {
@@ -179,7 +179,10 @@ impl pb::peer_server::Peer for PeerServer {
             return Err(Status::invalid_argument("more partitions than a cluster has"));
         }
         let deadline = Instant::now() + limits::POSITIONS_WITHIN;
-        let measured = cluster_node.measure_here(&decode_position_queries(request), deadline).await;
+        let measured = cluster_node
+            .positions()
+            .measure_here(&decode_position_queries(request), deadline)
+            .await;
         Ok(Response::new(encode_positions(measured)))
     }
 }

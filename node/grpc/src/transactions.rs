@@ -67,7 +67,7 @@ impl pb::transactions_server::Transactions for PeerTransactionsService {
         let command = Command::decode(command)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         transactions::check_level(&node).await.map_err(|error| Status::aborted(error.message))?;
-        let result = node.execute_here(GroupId(group), command).await;
+        let result = node.coordinators().execute_here(GroupId(group), command).await;
         let result = result.map_err(|failure| Status::aborted(failure.to_string()))?;
         Ok(Response::new(pb::ExecuteResponse { outcome: Outcome::encode(&result) }))
     }

@@ -219,14 +219,14 @@ fn coordinator(ctx: &RequestContext, key_type: i8, key: &str) -> Found {
     let coordinator = if key_type == KEY_OF_GROUP {
         let group = names::group(key).map_err(refused)?;
         ctx.allow(Operation::Describe, access::group(&group)).map_err(refused)?;
-        cluster_node.coordinator_of(&group)
+        cluster_node.coordinators().coordinator_of(&group)
     } else {
         // librdkafka silently retries all but this error.
         let invalid =
             |error: ApiError| (ResponseError::TransactionalIdAuthorizationFailed, error.message);
         let id = names::transactional_id(key).map_err(invalid)?;
         ctx.allow(Operation::Describe, access::transactional_id(&id)).map_err(refused)?;
-        cluster_node.transaction_coordinator(&Owner::Kafka(id))
+        cluster_node.coordinators().transaction_coordinator(&Owner::Kafka(id))
     };
     let later = || (ResponseError::CoordinatorNotAvailable, "no node leads it now".to_owned());
     let coordinator = coordinator.ok_or_else(later)?;

@@ -152,7 +152,8 @@ async fn add_offsets(
     let added = async {
         let group = names::group(&request.group_id)?;
         ctx.allow_reading(&group, [])?;
-        let participants = Vec::from_iter(ctx.cluster_node()?.coordinator_of(&group));
+        let participants =
+            Vec::from_iter(ctx.cluster_node()?.coordinators().coordinator_of(&group));
         let session = session(request.producer_id, request.producer_epoch)?;
         execute(ctx, &request.transactional_id, KafkaAction::Enlist { session, participants }).await
     };

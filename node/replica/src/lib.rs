@@ -1,16 +1,12 @@
-//! The replicas of a node: partitions, the cluster metadata and the group coordinators, each a Raft
-//! group, and the tasks that keep them placed, led and repaired.
+//! A node as a member of a cluster: how it becomes one, and the parts that it then runs.
 //!
-//! - [`bootstrap`]: forms or joins a cluster, and then opens the node's
-//!   [`cluster_node::ClusterNode`].
-//! - [`cluster_node`]: owns the local replicas, reconciles them with the metadata, and coordinates
-//!   consumer groups.
-//! - [`tables`]: the state machines of the metadata and the coordinators.
+//! - [`bootstrap`]: forms or joins a cluster, and then opens the [`cluster_node::ClusterNode`].
 //! - [`levels`]: feature levels. [`recovery`]: a cluster from one stopped node.
 //! - [`harness`], [`probe`]: entry points for the simulator only.
 //!
-//! One partition's replica is in `node_partition`, and failure detection in `node_liveness`. The
-//! deterministic state machines are in `node_core`, and Raft itself is in `node_raft`.
+//! The parts are `node_cluster` (the replicas and the metadata), `node_coordinator` (consumer
+//! groups and transactions), `node_lifecycle` (compaction, erasure, scrubs) and `node_archive`
+//! (backup and restore).
 
 pub mod bootstrap;
 pub mod cluster_node;
@@ -18,4 +14,5 @@ pub mod harness;
 pub mod levels;
 pub mod probe;
 pub mod recovery;
-pub mod tables;
+
+pub use node_cluster::tables;

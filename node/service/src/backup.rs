@@ -21,7 +21,7 @@ const UNFENCE: &str =
 
 pub fn describe(ctx: &RequestContext) -> ApiResult<BackupStatus> {
     ctx.allow(Operation::Describe, Resource::CLUSTER)?;
-    visible(ctx, ctx.cluster_node()?.backup_status())
+    visible(ctx, ctx.cluster_node()?.backups().status().backup_status())
 }
 
 /// The answer's `now_ms` is the moment that the backup must reach. The caller has checked the
@@ -31,10 +31,10 @@ pub async fn back_up(ctx: &RequestContext) -> ApiResult<BackupStatus> {
     if route::fresh_metadata(&node, deadline).await?.settings().object_store().is_none() {
         return Err(ApiError::invalid("this cluster has no backup; run `quipu backup enable`"));
     }
-    if let Some(successor) = node.fenced_by().await {
+    if let Some(successor) = node.backups().fenced_by().await {
         return Err(ApiError::invalid(format!("cluster {successor} has taken over; {UNFENCE}")));
     }
-    let now_ms = node.back_up(deadline).await.map_err(of_step)?;
+    let now_ms = node.backups().back_up(deadline).await.map_err(of_step)?;
     visible(ctx, BackupStatus { now_ms, ..node.backup_status() })
 }
 
@@ -51,8 +51,8 @@ pub async fn begin(ctx: &RequestContext, store: &str) -> ApiResult<BackupStatus>
         if store.is_empty() {
             return Err(ApiError::invalid("store: name the object store"));
         }
-        node.begin_backup(store).await.map_err(of_step)?;
-        visible(ctx, node.backup_status())
+        node.backups().begin_backup(store).await.map_err(of_step)?;
+        visible(ctx, node.backups().status().backup_status())
     };
     ctx.run_audited(Operation::Alter, Resource::CLUSTER, what, ctx.unless_stopped(begun).boxed())
         .await
@@ -83,7 +83,7 @@ pub async fn restore(ctx: &RequestContext, call: RestoreWithRequest) -> ApiResul
         }
         let named = [&topic, &new_name].into_iter().filter(|it| !it.is_empty());
         named.chain(&options.without).try_for_each(|it| names::topic(it).map(drop))?;
-        node.restore(call).await.map_err(of_step)
+        node.backups().restorer().restore(call).await.map_err(of_step)
     };
     ctx.run_audited(Operation::Alter, Resource::CLUSTER, what, ctx.unless_stopped(restored).boxed())
         .await
@@ -97,11 +97,11 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
     };
     let advice = "check the store and the node's credentials; the disks keep all new records \
                   meanwhile, and will fill";
-    add("store_failing", true, node.store_failure(), advice);
-    if !node.speaks_for_backup() {
+    add("store_failing", true, node.backups().status().store_failure(), advice);
+    if !node.backups().status().speaks_for_backup() {
         return concerns;
     }
-    let (status, see) = (node.backup_status(), "see `quipu backup status`");
+    let (status, see) = (node.backups().status().backup_status(), "see `quipu backup status`");
     let joined = |texts: Vec<String>| (!texts.is_empty()).then(|| texts.join("; "));
     let failures = status.failures.iter().map(|it| format!("its {} fails: {}", it.job, it.error));
     add("backup_failing", true, joined(failures.collect()), see);
@@ -109,12 +109,16 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
     let advice = "the nodes upload again what they have; put other objects back, or trim their \
                   records; `quipu backup verify` names them";
     add("store_damaged", true, damaged, advice);
-    let behind = node.backup_overdue().map(|(age, mut problems)| {
+    let behind = node.backups().status().backup_overdue().map(|(age, mut problems)| {
         problems.insert(0, format!("the backup is {} s old", age.as_secs()));
         problems.join("; ")
     });
     add("backup_behind", true, behind, see);
-    let first = node.awaits_first_backup().then(|| "the first backup is not complete".to_owned());
+    let first = node
+        .backups()
+        .status()
+        .awaits_first_backup()
+        .then(|| "the first backup is not complete".to_owned());
     add("backup_incomplete", false, first, see);
     add("store_keeps_erased", false, joined(status.warnings), see);
     let fenced = Some(status.successor).filter(|it| !it.is_empty());
@@ -125,7 +129,7 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
 
 /// Refuses an append once another cluster has taken over. The cluster's own topics go on.
 pub(crate) async fn check_fence(node: &ClusterNode, topic: &TopicName) -> ApiResult<()> {
-    let Some(successor) = node.fenced_by().await else { return Ok(()) };
+    let Some(successor) = node.backups().fenced_by().await else { return Ok(()) };
     if node.metadata().topics().get(topic).is_some_and(|it| SYSTEM_TOPIC_IDS.contains(&it.id)) {
         return Ok(());
     }

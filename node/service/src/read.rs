@@ -111,7 +111,7 @@ pub async fn find_offset(
             (&found, isolation, position)
         {
             // AFTER the read barrier, so that the replica knows each transaction that has begun.
-            source.cluster_node.wait_for_markers(partition).boxed().await;
+            source.cluster_node.coordinators().wait_for_markers(partition).boxed().await;
             if stable.offset < partition.view().stable_offset {
                 let query = OffsetQuery { level: Level::Committed, ..query };
                 found = partition.find_offset(query, &mut memory).boxed().await;

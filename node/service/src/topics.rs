@@ -260,7 +260,7 @@ async fn delete_in(cluster_node: Arc<ClusterNode>, name: TopicName) -> Result<De
     // So that a restore has the topic's last records.
     let exists = route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
     let warning = match exists.topics().contains_key(&name) {
-        true => cluster_node.back_up_topic(&name).await,
+        true => cluster_node.backups().back_up_topic(&name).await,
         false => None,
     };
     let deadline = Instant::now() + limits::CALL_WITHIN;

@@ -4,7 +4,7 @@
 //! - `times`: when the entries were applied that have no time.
 //!
 //! Nothing here is on the path of an election, and an append waits only for the first check of the
-//! fence. The rounds of the backup are in `node_replica`, and partitions upload their
+//! fence. The rounds of the backup are in `node_archive`, and partitions upload their
 //! segments in `cleaner`.
 
 mod cache;

@@ -7,18 +7,22 @@ use tracing_subscriber::filter::{LevelFilter, ParseError};
 
 /// Crate names that may appear in a filter without a level, which enables all their events. Any
 /// other bare word is a typo: `EnvFilter` would treat it as a module name and log nothing.
-const CRATES: [&str; 27] = [
+const CRATES: [&str; 31] = [
     "axum",
     "h2",
     "hyper",
     "hyper_util",
     "mio",
     "node",
+    "node_archive",
+    "node_cluster",
+    "node_coordinator",
     "node_core",
     "node_gateway",
     "node_grpc",
     "node_http",
     "node_kafka",
+    "node_lifecycle",
     "node_liveness",
     "node_partition",
     "node_raft",
@@ -39,7 +43,7 @@ const CRATES: [&str; 27] = [
 
 /// Module paths that existing filters may name, and the current path of each. `node` alone needs no
 /// entry: `EnvFilter` matches targets by prefix.
-const MOVED_MODULES: [(&str, &str); 24] = [
+const MOVED_MODULES: [(&str, &str); 30] = [
     ("node::config", "node_runtime::config"),
     ("node::edge", "node_grpc"),
     ("node::env", "node_runtime::env"),
@@ -63,13 +67,25 @@ const MOVED_MODULES: [(&str, &str); 24] = [
     ("node::tables", "node_replica::tables"),
     // AFTER the entries that lead to these paths.
     ("node_replica::archive", "node_partition::archive"),
+    ("node_replica::cluster_node::backup", "node_archive"),
+    ("node_replica::cluster_node::coordinators", "node_coordinator::groups"),
+    ("node_replica::cluster_node::transactions", "node_coordinator::transactions"),
+    ("node_replica::cluster_node::upkeep", "node_lifecycle"),
+    ("node_replica::cluster_node::", "node_cluster::"),
     ("node_replica::linearize", "node_liveness::linearize"),
     ("node_replica::liveness", "node_liveness"),
     ("node_replica::partition", "node_partition"),
+    ("node_replica::tables", "node_cluster::tables"),
 ];
 
-/// Crates that a directive for all of `node_replica` selects too, as it did before they were split.
-const PARTS_OF_REPLICA: [&str; 2] = ["node_liveness", "node_partition"];
+/// Targets that were split into crates. A directive for such a target selects those too.
+const SPLIT_TARGETS: [(&str, &[&str]); 3] = [
+    ("node_replica", &["node_liveness", "node_partition"]),
+    ("node_replica", &CRATES_OF_CLUSTER_NODE),
+    ("node_replica::cluster_node", &CRATES_OF_CLUSTER_NODE),
+];
+const CRATES_OF_CLUSTER_NODE: [&str; 4] =
+    ["node_archive", "node_cluster", "node_coordinator", "node_lifecycle"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogFilterError {
@@ -104,7 +120,7 @@ pub fn log_filter(level: &str) -> Result<EnvFilter, LogFilterError> {
     }
     let level =
         MOVED_MODULES.iter().fold(level.to_owned(), |level, (old, new)| level.replace(old, new));
-    let level = with_parts_of_replica(&level);
+    let level = with_split_targets(&level);
     if level.contains("openraft") || level.trim() == "off" {
         return Ok(EnvFilter::builder().parse(level)?);
     }
@@ -114,11 +130,15 @@ pub fn log_filter(level: &str) -> Result<EnvFilter, LogFilterError> {
 }
 
 /// The added directives come first, so that one which names such a crate replaces them.
-fn with_parts_of_replica(filter: &str) -> String {
-    let rests = filter.split(',').filter_map(|word| word.trim().strip_prefix("node_replica"));
-    let rests = rests.filter(|rest| rest.is_empty() || rest.starts_with('='));
-    let added = rests.flat_map(|rest| PARTS_OF_REPLICA.map(|name| format!("{name}{rest},")));
-    added.chain([filter.to_owned()]).collect()
+fn with_split_targets(filter: &str) -> String {
+    let mut added = String::new();
+    for directive in filter.split(',').map(str::trim) {
+        let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
+        for (_, crates) in SPLIT_TARGETS.iter().filter(|(split, _)| *split == target) {
+            added.extend(crates.iter().map(|name| format!("{name}{level},")));
+        }
+    }
+    added + filter
 }
 
 #[cfg(test)]
@@ -154,7 +174,12 @@ mod tests {
     fn a_filter_for_the_replica_crate_selects_the_crates_that_have_left_it() {
         let text = filter("warn,node_replica=debug,node::liveness=trace").expect("well-formed");
         let text = text.to_string();
-        for directive in ["node_replica=debug", "node_partition=debug", "node_liveness=trace"] {
+        for directive in [
+            "node_replica=debug",
+            "node_archive=debug",
+            "node_partition=debug",
+            "node_liveness=trace",
+        ] {
             assert!(text.contains(directive), "{text}");
         }
         assert!(!text.contains("node_liveness=debug"), "{text}");

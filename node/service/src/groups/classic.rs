@@ -118,7 +118,11 @@ async fn send_to_coordinator(
         let (group, request) = parsed?;
         ctx.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let reply = cluster_node.handle_classic_request(&group, request, deadline).boxed().await;
+        let reply = cluster_node
+            .coordinators()
+            .handle_classic_request(&group, request, deadline)
+            .boxed()
+            .await;
         reply.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))
     };
     match ctx.unless_stopped(answered).await? {
@@ -141,7 +145,11 @@ pub async fn classic_heartbeat(
         let (group, caller) = request?;
         ctx.allow_reading(&group, [])?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let result = cluster_node.handle_classic_heartbeat(&group, &caller, deadline).boxed().await;
+        let result = cluster_node
+            .coordinators()
+            .handle_classic_heartbeat(&group, &caller, deadline)
+            .boxed()
+            .await;
         result.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))
     };
     ctx.unless_stopped(handled).await?.map_err(ClassicGroupError::JoinRound)
@@ -157,7 +165,8 @@ pub async fn describe_local(
         let group = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let found = cluster_node.leader_classic_group(&group, deadline).boxed().await;
+        let found =
+            cluster_node.coordinators().leader_classic_group(&group, deadline).boxed().await;
         let found =
             found.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))?;
         found.ok_or_else(|| ApiError::unknown_group(group.as_str()))
@@ -167,7 +176,7 @@ pub async fn describe_local(
 
 /// Lists the groups whose coordinators this node leads.
 pub fn list_local(ctx: &RequestContext) -> Result<Vec<LeaderClassicGroup>, ApiError> {
-    let groups = ctx.cluster_node()?.leader_classic_groups();
+    let groups = ctx.cluster_node()?.coordinators().leader_classic_groups();
     let is_visible = ctx.visibility_filter()?;
     Ok(groups.into_iter().filter(|group| is_visible(access::group(&group.name))).collect())
 }
@@ -188,25 +197,27 @@ pub async fn commit_classic(
     commit.check().map_err(|error| ApiError::invalid(format!("offsets: {error}")))?;
     let commit = CommitOffsets { committer: None, ..commit };
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let outcome =
-        match (caller, transaction) {
-            (caller, Some((write, session))) => {
-                write.allow(ctx).await?;
-                let participant = coordinator_of(&cluster_node, &group)?;
-                let transaction = write.join(&cluster_node, session, participant, deadline).await?;
-                let classic = caller.map(|Caller { member, instance, generation }| {
-                    ClassicCommitter { member, instance, generation }
-                });
-                cluster_node
-                    .stage_offsets(StageOffsets { transaction, commit, classic }, deadline)
-                    .boxed()
-                    .await
-            }
-            (Some(caller), None) => {
-                cluster_node.commit_as_classic(commit, caller, deadline).boxed().await
-            }
-            (None, None) => cluster_node.commit_offsets(commit, deadline).boxed().await,
-        };
+    let outcome = match (caller, transaction) {
+        (caller, Some((write, session))) => {
+            write.allow(ctx).await?;
+            let participant = coordinator_of(&cluster_node, &group)?;
+            let transaction = write.join(&cluster_node, session, participant, deadline).await?;
+            let classic = caller.map(|Caller { member, instance, generation }| ClassicCommitter {
+                member,
+                instance,
+                generation,
+            });
+            cluster_node
+                .coordinators()
+                .stage_offsets(StageOffsets { transaction, commit, classic }, deadline)
+                .boxed()
+                .await
+        }
+        (Some(caller), None) => {
+            cluster_node.coordinators().commit_as_classic(commit, caller, deadline).boxed().await
+        }
+        (None, None) => cluster_node.coordinators().commit_offsets(commit, deadline).boxed().await,
+    };
     let error =
         match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
             GroupOutcome::Committed => {

@@ -20,7 +20,7 @@ pub(super) async fn read_coordinator<R>(
 ) -> Result<R, ApiError> {
     let coordinator = coordinator_of(cluster_node, group)?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let result = cluster_node.read_groups(coordinator, deadline, read).boxed().await;
+    let result = cluster_node.coordinators().read_groups(coordinator, deadline, read).boxed().await;
     result.map_err(|failure| coordinator_error(cluster_node, coordinator, failure, deadline))
 }
 
@@ -29,7 +29,10 @@ pub(crate) fn coordinator_of(
     group: &GroupName,
 ) -> Result<GroupId, ApiError> {
     // There are no coordinators during bootstrap.
-    cluster_node.coordinator_of(group).ok_or_else(|| ApiError::not_leader("the coordinators", None))
+    cluster_node
+        .coordinators()
+        .coordinator_of(group)
+        .ok_or_else(|| ApiError::not_leader("the coordinators", None))
 }
 
 pub(crate) fn group_error(

@@ -68,7 +68,7 @@ async fn delete_unsubscribed(
             return Ok(consumed);
         }
         let delete = DeleteOffsets { group: group.clone(), seen: seen.members, partitions: free };
-        let outcome = cluster_node.delete_offsets(delete, deadline).boxed().await;
+        let outcome = cluster_node.coordinators().delete_offsets(delete, deadline).boxed().await;
         match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
             GroupOutcome::OffsetsDeleted { .. } => return Ok(consumed),
             GroupOutcome::MembersChanged if Instant::now() < deadline => {}

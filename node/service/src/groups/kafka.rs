@@ -40,18 +40,22 @@ pub async fn handle_kafka_heartbeat(
         heartbeat.check().map_err(|error| ApiError::invalid(error.to_string()))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
         if let Some(pattern) = heartbeat.pattern.as_ref().filter(|pattern| !pattern.is_empty()) {
-            let matched = cluster_node.topics_matching(pattern);
+            let matched = cluster_node.coordinators().topics_matching(pattern);
             matched.map_err(|error| ApiError::invalid(format!("pattern: {error}")))?;
         }
         let group = &heartbeat.group;
-        let outcome = cluster_node.handle_kafka_heartbeat(&heartbeat, deadline).boxed().await;
+        let outcome =
+            cluster_node.coordinators().handle_kafka_heartbeat(&heartbeat, deadline).boxed().await;
         let outcome =
             outcome.map_err(|failure| group_error(&cluster_node, group, failure, deadline))?;
         let GroupOutcome::HeartbeatAccepted { .. } = outcome else {
             return Err(of_outcome(group, &outcome));
         };
-        let assignment =
-            cluster_node.member_assignment(group, &heartbeat.member, heartbeat.instance.as_ref());
+        let assignment = cluster_node.coordinators().member_assignment(
+            group,
+            &heartbeat.member,
+            heartbeat.instance.as_ref(),
+        );
         let assignment =
             assignment.map_err(|failure| group_error(&cluster_node, group, failure, deadline))?;
         let mut assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;
@@ -134,7 +138,8 @@ pub async fn describe_consumer_group(
         let group = request?;
         ctx.allow(Operation::Describe, access::group(&group))?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let found = cluster_node.leader_consumer_group(&group, deadline).boxed().await;
+        let found =
+            cluster_node.coordinators().leader_consumer_group(&group, deadline).boxed().await;
         let found =
             found.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))?;
         let is_visible = ctx.visibility_filter()?;

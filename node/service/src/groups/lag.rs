@@ -103,7 +103,7 @@ pub(super) async fn lags(
         rows.push((topic, partition, state));
     }
     let deadline = Instant::now() + limits::POSITIONS_WITHIN;
-    let measured = cluster_node.measure(&queries, deadline).await;
+    let measured = cluster_node.positions().measure(&queries, deadline).await;
     rows.into_iter()
         .zip(measured)
         .map(|((topic, partition, state), measured)| {

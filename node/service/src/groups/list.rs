@@ -102,10 +102,11 @@ async fn names_of(
         let names = groups.by_ref().take(limit_of(page)).map(ToString::to_string).collect();
         GroupNames { names, more: groups.next().is_some(), of_topic: page.topic.is_some() }
     };
-    let failure = match cluster_node.read_groups(coordinator, deadline, names).boxed().await {
-        Ok(names) => return Ok(names),
-        Err(failure) => failure,
-    };
+    let failure =
+        match cluster_node.coordinators().read_groups(coordinator, deadline, names).boxed().await {
+            Ok(names) => return Ok(names),
+            Err(failure) => failure,
+        };
     // A request that names coordinators is never forwarded.
     let asks_only_this_node = !page.coordinators.is_empty();
     match failure {

@@ -80,7 +80,11 @@ async fn handle_heartbeat(
     };
     heartbeat.check().map_err(|error| ApiError::invalid(error.to_string()))?;
     let wait = wait.min(session / 3).min(limits::GROUP_HEARTBEAT_WAIT_MAX);
-    let outcome = cluster_node.handle_member_heartbeat(heartbeat.clone(), deadline).boxed().await;
+    let outcome = cluster_node
+        .coordinators()
+        .handle_member_heartbeat(heartbeat.clone(), deadline)
+        .boxed()
+        .await;
     let outcome = outcome
         .map_err(|failure| group_error(cluster_node, &heartbeat.group, failure, deadline))?;
     let GroupOutcome::HeartbeatAccepted { .. } = outcome else {
@@ -110,12 +114,14 @@ async fn await_assignment(
 ) -> Result<Assignment, ApiError> {
     let Heartbeat { group, member: id, profile, .. } = heartbeat;
     let failed = |failure| group_error(cluster_node, group, failure, until);
-    let mut changes = cluster_node.group_changes(group).map_err(failed)?;
+    let mut changes = cluster_node.coordinators().group_changes(group).map_err(failed)?;
     loop {
         changes.mark_unchanged();
         // This also checks that this node still leads the coordinator.
-        let assignment =
-            cluster_node.member_assignment(group, id, profile.instance.as_ref()).map_err(failed)?;
+        let assignment = cluster_node
+            .coordinators()
+            .member_assignment(group, id, profile.instance.as_ref())
+            .map_err(failed)?;
         let assignment = assignment.map_err(|removed| of_outcome(group, &removed))?;
         let is_new_generation = assignment.generation != heartbeat.generation;
         if is_new_generation
@@ -124,7 +130,11 @@ async fn await_assignment(
         {
             return Ok(assignment);
         }
-        cluster_node.group_changed(group, &mut changes, until).await.map_err(failed)?;
+        cluster_node
+            .coordinators()
+            .group_changed(group, &mut changes, until)
+            .await
+            .map_err(failed)?;
     }
 }
 
@@ -144,7 +154,7 @@ pub async fn leave(ctx: &RequestContext, request: ApiResult<Leave>) -> Result<()
         ctx.allow_reading(&group, [])?;
         let time = EntryTime::from_ms(cluster_node.clock().now_ms());
         let leave = LeaveGroup { group: group.clone(), member: id, stays, time };
-        let outcome = cluster_node.leave_group(leave, deadline).boxed().await;
+        let outcome = cluster_node.coordinators().leave_group(leave, deadline).boxed().await;
         match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
             GroupOutcome::Left => Ok(()),
             other => Err(of_outcome(&group, &other)),

@@ -183,7 +183,8 @@ async fn commit_in(cluster_node: Arc<ClusterNode>, request: Commit) -> Result<()
     let (group, deadline) = (request.group.clone(), deadline(Instant::now(), request.within));
     let positions = positions(&cluster_node, request, deadline).await?;
     positions.check_ends(&cluster_node, false, deadline).boxed().await?;
-    let outcome = cluster_node.commit_offsets(positions.commit, deadline).boxed().await;
+    let outcome =
+        cluster_node.coordinators().commit_offsets(positions.commit, deadline).boxed().await;
     match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
         GroupOutcome::Committed => {
             cluster_node.metrics().group_offset_commits.inc();
@@ -228,10 +229,10 @@ pub async fn fetch_stable_offsets(
         // The caller may know a new topic of an old name, which this node has yet to see.
         let metadata = route::fresh_metadata(&cluster_node, deadline).await?;
         loop {
-            let recreated_topics = cluster_node.recreated_topics(coordinator);
+            let recreated_topics = cluster_node.coordinators().recreated_topics(coordinator);
             let read =
                 |table: &GroupTable| offsets_of(table, &metadata, &group, partitions.as_deref());
-            let read = cluster_node.read_stable_offsets(
+            let read = cluster_node.coordinators().read_stable_offsets(
                 (coordinator, &group),
                 &is_wanted,
                 (awaits_undecided, deadline),
@@ -242,7 +243,7 @@ pub async fn fetch_stable_offsets(
                 .await
                 .map_err(|failure| group_error(&cluster_node, &group, failure, deadline))?;
             // Old offsets may have been deleted just before the read, or just after it.
-            if cluster_node.recreated_topics(coordinator) != recreated_topics {
+            if cluster_node.coordinators().recreated_topics(coordinator) != recreated_topics {
                 continue;
             }
             let mut offsets = offsets.unwrap_or_default();
@@ -289,7 +290,7 @@ pub async fn describe(
             None => Vec::new(),
         };
         let is_visible = ctx.visibility_filter()?;
-        let recreated_topics = cluster_node.recreated_topics(coordinator);
+        let recreated_topics = cluster_node.coordinators().recreated_topics(coordinator);
         let is_shown = |topic: &TopicName| {
             is_visible(access::topic(topic)) && !recreated_topics.contains(topic)
         };
@@ -322,7 +323,7 @@ pub async fn delete(ctx: &RequestContext, request: ApiResult<GroupName>) -> Resu
 
 async fn delete_in(cluster_node: Arc<ClusterNode>, group: GroupName) -> Result<(), ApiError> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    let outcome = cluster_node.delete_group(group.clone(), deadline).boxed().await;
+    let outcome = cluster_node.coordinators().delete_group(group.clone(), deadline).boxed().await;
     match outcome.map_err(|failure| group_error(&cluster_node, &group, failure, deadline))? {
         GroupOutcome::Deleted => Ok(()),
         other => Err(of_outcome(&group, &other)),

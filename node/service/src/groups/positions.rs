@@ -51,7 +51,8 @@ impl Positions {
             |(it, &group): (&OffsetCommit, _)| PositionQuery { group, offset: Some(it.offset) };
         let queries = Vec::from_iter(offsets.iter().zip(&self.groups).map(query));
         let deadline = deadline.min(Instant::now() + limits::POSITIONS_WITHIN);
-        let (beyond, metadata) = (node.beyond_ends(&queries, deadline).await, node.metadata());
+        let (beyond, metadata) =
+            (node.positions().beyond_ends(&queries, deadline).await, node.metadata());
         // A deleted partition has no leader either.
         self.check_topics(&metadata)?;
         for (index, measured) in beyond {

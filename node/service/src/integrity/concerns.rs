@@ -10,7 +10,7 @@ use node_runtime::limits;
 
 pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
     let metadata = node.metadata();
-    let integrity = node.integrity();
+    let integrity = node.lifecycle();
     let mut concerns = Vec::new();
     let mut add = |trouble: &str, what: &str, mut items: Vec<String>, advice: &str| {
         let more = items.len().saturating_sub(limits::REPORTED_PARTITIONS_MAX);

@@ -102,7 +102,7 @@ impl Eraser<'_> {
         // A restore hides the key once the backup has the erasure.
         let (survey, ()) = futures::join!(
             wait_until_hidden(node, &all, true, self.deadline),
-            node.try_to_back_up()
+            node.backups().try_to_back_up()
         );
         let unknown = |count: usize| {
             let what = format!("erasure {id}, which goes on and waits for {count} partitions,");
@@ -121,7 +121,7 @@ impl Eraser<'_> {
             other_ids: all[1..].iter().map(|(id, _)| *id).collect(),
             ..survey.describe_erasure(&metadata, id, erasure)
         };
-        node.describe_in_store(&mut erasure);
+        node.backups().status().describe_in_store(&mut erasure);
         Ok(erasure)
     }
 
@@ -200,7 +200,7 @@ async fn wait_until_hidden(
     deadline: Instant,
 ) -> Result<IntegritySurvey, usize> {
     loop {
-        let (survey, metadata) = (node.integrity().survey(None).await, node.metadata());
+        let (survey, metadata) = (node.lifecycle().survey(None).await, node.metadata());
         let is_late = Instant::now() + limits::CLEANER_INTERVAL >= deadline;
         let (mut visible_count, mut is_hidden) = (0, true);
         for (id, erase) in erasures {

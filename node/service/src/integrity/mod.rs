@@ -37,8 +37,11 @@ pub async fn describe(ctx: &RequestContext) -> ApiResult<v1::DescribeIntegrityRe
     // Without a majority, what this node knows is better than nothing.
     drop(node.fresh_metadata(Instant::now() + limits::ACCESS_CALL_WITHIN).await);
     check_level(&node.metadata())?;
-    let mut response = node.integrity().survey(None).await.describe(&node.metadata());
-    response.erasures.iter_mut().for_each(|erasure| node.describe_in_store(erasure));
+    let mut response = node.lifecycle().survey(None).await.describe(&node.metadata());
+    response
+        .erasures
+        .iter_mut()
+        .for_each(|erasure| node.backups().status().describe_in_store(erasure));
     Ok(response)
 }
 
@@ -47,7 +50,7 @@ pub async fn verify(ctx: &RequestContext, topic: &str) -> ApiResult<v1::Describe
     let node = ctx.cluster_node()?;
     let metadata =
         metadata_with(&node, &names::topic(topic)?, Instant::now() + limits::CALL_WITHIN).await?;
-    Ok(node.integrity().survey(Some(topic)).await.describe(&metadata))
+    Ok(node.lifecycle().survey(Some(topic)).await.describe(&metadata))
 }
 
 /// Signs a head of a partition that this node leads.

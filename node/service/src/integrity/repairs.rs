@@ -18,7 +18,7 @@ const EVENTS_AT_ONCE: usize = 500;
 pub(crate) async fn store(ctx: &RequestContext, node: &Arc<ClusterNode>) {
     drop(node.watch_metadata().wait_for(|it| it.level() >= FeatureLevel::BLOCKS).await);
     loop {
-        let findings = node.integrity().findings().take().await;
+        let findings = node.lifecycle().findings().take().await;
         let metadata = node.metadata();
         for findings in findings.chunks(EVENTS_AT_ONCE) {
             let mut batch = BatchBuilder::new(Compression::Lz4, usize::MAX);

@@ -213,9 +213,9 @@ pub(crate) async fn alter_in(
         {
             let began = Instant::now();
             let accepted = match overrides.object_store() {
-                Some(url) => cluster_node.accept_store(url).await,
+                Some(url) => cluster_node.backups().accept_store(url).await,
                 None => {
-                    let released = cluster_node.release_store().await;
+                    let released = cluster_node.backups().release_store().await;
                     released.map_err(|why| format!("object.store.url can't be unset: {why}"))
                 }
             };

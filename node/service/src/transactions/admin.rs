@@ -71,7 +71,7 @@ pub async fn read_table<R>(
 ) -> ApiResult<R> {
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let read = |table: &GroupTable| read(table.transactions());
-    let result = node.read_groups(coordinator, deadline, read).boxed().await;
+    let result = node.coordinators().read_groups(coordinator, deadline, read).boxed().await;
     result.map_err(|failure| coordinator_error(node, coordinator, failure, deadline))
 }
 
@@ -96,7 +96,8 @@ pub async fn abort(
         let node = ctx.cluster_node()?;
         check_level(&node).await?;
         let command = Command::Kafka { id, action: KafkaAction::Expire { only }, spare: None };
-        let result = node.coordinate(command, Instant::now() + limits::CALL_WITHIN).await;
+        let result =
+            node.coordinators().coordinate(command, Instant::now() + limits::CALL_WITHIN).await;
         result.map_err(|_| ApiError::outcome_unknown("the abort", false))??;
         Ok(())
     };

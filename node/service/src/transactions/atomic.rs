@@ -178,7 +178,11 @@ impl Plan {
         let participants = participants.map(|(group, _)| *group).collect();
         let action = Action::Resolve { participants, commit };
         let deadline = deadline.max(Instant::now() + limits::TRANSACTION_CALL_WITHIN);
-        let outcome = self.node.coordinate(Command::Named(transaction, action), deadline).await;
+        let outcome = self
+            .node
+            .coordinators()
+            .coordinate(Command::Named(transaction, action), deadline)
+            .await;
         // Another copy of this request may have committed, or still may.
         let outcome = outcome
             .map_err(|_| ApiError::outcome_unknown("the append", false))?

@@ -43,12 +43,16 @@ pub async fn execute(
     check_level(&node).await?;
     let coordinator = coordinator_of(&node, &Owner::Kafka(id.clone()))?;
     let deadline = Instant::now() + limits::TRANSACTION_CALL_WITHIN;
-    let result = node.execute_here(coordinator, Command::Kafka { id, action, spare: None }).await;
+    let result = node
+        .coordinators()
+        .execute_here(coordinator, Command::Kafka { id, action, spare: None })
+        .await;
     Ok(result.map_err(|failure| coordinator_error(&node, coordinator, failure, deadline))??)
 }
 
 pub fn coordinator_of(node: &ClusterNode, owner: &Owner) -> ApiResult<GroupId> {
-    node.transaction_coordinator(owner)
+    node.coordinators()
+        .transaction_coordinator(owner)
         .ok_or_else(|| ApiError::not_leader("the coordinators", None))
 }
 

@@ -58,7 +58,7 @@ pub fn prepare_here(
             (&positions.commit.group, Instant::now() + limits::TRANSACTION_CALL_WITHIN);
         // The offsets are bound to the topics that this leader knows, so it must not lag.
         check_topics(node, &positions, deadline).await?;
-        let outcome = node.stage_offsets(stage, deadline).await;
+        let outcome = node.coordinators().stage_offsets(stage, deadline).await;
         let outcome = outcome.map_err(|failure| group_error(node, group, failure, deadline))?;
         // AFTER staging: if this leader sees a deletion only later, it discards the offsets then.
         check_topics(node, &positions, deadline).await?;

@@ -62,7 +62,7 @@ impl TransactionalWrite {
         } else {
             deadline
         };
-        let outcome = match node.coordinate(command, deadline).await {
+        let outcome = match node.coordinators().coordinate(command, deadline).await {
             Ok(result) => result?,
             Err(_) if is_planted => Outcome::Open { number: 0 },
             Err(_) => return Err(ApiError::too_late("asking the transaction's coordinator")),

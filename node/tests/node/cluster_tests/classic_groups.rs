@@ -75,7 +75,10 @@ impl Client {
 
     async fn heartbeat(&self, nodes: &[TestNode]) -> Result<(), JoinRoundError> {
         on_leader(nodes, async |cluster_node| {
-            cluster_node.handle_classic_heartbeat(&group(), &self.caller(), deadline_in(5)).await
+            cluster_node
+                .coordinators()
+                .handle_classic_heartbeat(&group(), &self.caller(), deadline_in(5))
+                .await
         })
         .await
     }
@@ -96,7 +99,10 @@ impl Client {
             time: EntryTime::from_ms(1),
         };
         on_leader(nodes, async |cluster_node| {
-            cluster_node.commit_as_classic(commit.clone(), self.caller(), deadline_in(5)).await
+            cluster_node
+                .coordinators()
+                .commit_as_classic(commit.clone(), self.caller(), deadline_in(5))
+                .await
         })
         .await
     }
@@ -119,7 +125,10 @@ async fn on_leader<T>(
 
 async fn send(nodes: &[TestNode], request: Request) -> Reply {
     on_leader(nodes, async |cluster_node| {
-        cluster_node.handle_classic_request(&group(), request.clone(), deadline_in(5)).await
+        cluster_node
+            .coordinators()
+            .handle_classic_request(&group(), request.clone(), deadline_in(5))
+            .await
     })
     .await
 }
@@ -142,7 +151,8 @@ async fn members_of_a_classic_group_join_and_survive_a_coordinator_failover() {
     assert_eq!(a.commit(&nodes, 7).await, GroupOutcome::Committed);
     assert_eq!(a.commit(&nodes, 5).await, GroupOutcome::Committed, "it may go back");
 
-    let coordinator = nodes[0].cluster_node().coordinator_of(&group()).expect("a cluster");
+    let coordinator =
+        nodes[0].cluster_node().coordinators().coordinator_of(&group()).expect("a cluster");
     let leads = |node: &TestNode| {
         let replica = node.cluster_node().registry().replica(coordinator);
         replica.is_some_and(|replica| replica.raft().role() == Role::Leader)
@@ -175,7 +185,10 @@ async fn below_its_feature_level_nobody_joins_a_classic_group() {
     let nodes = [node];
     form_cluster(&nodes).await;
     let leave = Request::Leave(vec![Leaver { member: None, instance: None }]);
-    let result =
-        nodes[0].cluster_node().handle_classic_request(&group(), leave, deadline_in(5)).await;
+    let result = nodes[0]
+        .cluster_node()
+        .coordinators()
+        .handle_classic_request(&group(), leave, deadline_in(5))
+        .await;
     assert_eq!(result, Err(CoordinatorError::Level { needed: FeatureLevel::KAFKA }));
 }

@@ -244,7 +244,7 @@ async fn two_replicas_that_can_only_be_repaired_by_each_other_both_open() {
     let cluster_node = nodes[0].cluster_node();
     let group: GroupName = group
         .into_iter()
-        .find(|group| cluster_node.coordinator_of(group) == Some(coordinator))
+        .find(|group| cluster_node.coordinators().coordinator_of(group) == Some(coordinator))
         .expect("some name");
     for offset in 0..6 {
         commit(&nodes, &group, offset).await;

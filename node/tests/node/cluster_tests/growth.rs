@@ -23,7 +23,8 @@ async fn new_partitions_have_leaders_at_once_and_a_group_that_was_away_begins_at
     create_topic(&nodes[0], "t", 2, TopicConfig::default()).await;
     let group: GroupName = "billing".parse().expect("a name");
     commit(&nodes, &group, 0).await;
-    let coordinator = nodes[0].cluster_node().coordinator_of(&group).expect("a coordinator");
+    let coordinator =
+        nodes[0].cluster_node().coordinators().coordinator_of(&group).expect("a coordinator");
     let wait_for_tables =
         async |nodes: &[TestNode], what: &str, condition: fn(&GroupTable) -> bool| {
             until(what, async || {

@@ -58,8 +58,8 @@ impl Cluster {
 
     async fn verify(&self, node: usize) -> v1::Scrub {
         let node = self.nodes[node].cluster_node();
-        node.integrity().own_report(Some("t".to_owned()));
-        let scrub = || node.integrity().own_report(None).node?.verifications.remove("t");
+        node.lifecycle().own_report(Some("t".to_owned()));
+        let scrub = || node.lifecycle().own_report(None).node?.verifications.remove("t");
         until("the scrub", async || scrub().filter(|scrub| scrub.done)).await
     }
 }
@@ -158,5 +158,5 @@ async fn a_scrub_repairs_a_block_and_an_altered_entry_and_replaces_a_replica_wit
     };
     until("a new replica", async || partition_of(node, "t", 0).filter(is_new)).await;
     assert_eq!(read_all(node, "t", 0, 0).await, ["paid 10", "paid 20", "paid 30"]);
-    assert!(node.cluster_node().integrity().damage().is_empty());
+    assert!(node.cluster_node().lifecycle().damage().is_empty());
 }

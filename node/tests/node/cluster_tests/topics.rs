@@ -53,7 +53,8 @@ async fn a_recreated_topic_does_not_inherit_committed_offsets() {
     let root = tempfile::tempdir().expect("a directory");
     let nodes = three_nodes(root.path()).await;
     let group: GroupName = "billing".parse().expect("a name");
-    let coordinator = nodes[0].cluster_node().coordinator_of(&group).expect("a coordinator");
+    let coordinator =
+        nodes[0].cluster_node().coordinators().coordinator_of(&group).expect("a coordinator");
     let committed = |node: &TestNode| {
         let replica = node.cluster_node().registry().replica(coordinator)?;
         let offset = replica
@@ -151,7 +152,10 @@ async fn stale_metadata_does_not_recreate_a_deleted_replica() {
     until("its end", async || cluster_node.registry().local_replica(group).is_none().then_some(()))
         .await;
 
-    assert!(cluster_node.open_assigned_replicas(&before, &mut None).await, "the newest can be had");
+    assert!(
+        cluster_node.reconciliation().open_assigned_replicas(&before, &mut None).await,
+        "the newest can be had"
+    );
     assert_eq!(cluster_node.registry().local_replica(group), None);
 }
 

@@ -39,7 +39,7 @@ async fn an_idle_long_poll_is_woken_only_to_return() {
     let (cluster_node, mut changes) = until("the coordinator's leader", async || {
         nodes.iter().find_map(|node| {
             let cluster_node = node.cluster_node();
-            let changes = cluster_node.group_changes(&group).ok()?;
+            let changes = cluster_node.coordinators().group_changes(&group).ok()?;
             Some((cluster_node, changes))
         })
     })
@@ -48,7 +48,7 @@ async fn an_idle_long_poll_is_woken_only_to_return() {
     // Use separate tasks, or each future would be polled whenever the other is woken.
     let fetched = tokio::spawn(count_wakeups(async move { partition.fetch(query).await }));
     let changed = tokio::spawn(count_wakeups(async move {
-        cluster_node.group_changed(&group, &mut changes, deadline_in(5)).await
+        cluster_node.coordinators().group_changed(&group, &mut changes, deadline_in(5)).await
     }));
 
     let (fetched, fetch_wakeups) = fetched.await.expect("no panic");

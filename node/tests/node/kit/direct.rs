@@ -226,7 +226,8 @@ pub(crate) async fn commit(nodes: &[TestNode], group: &GroupName, offset: u64) {
                 reset: false,
                 time,
             };
-            let outcome = node.cluster_node().commit_offsets(commit, deadline_in(5)).await;
+            let outcome =
+                node.cluster_node().coordinators().commit_offsets(commit, deadline_in(5)).await;
             if matches!(outcome, Ok(GroupOutcome::Committed)) {
                 return Some(());
             }

@@ -1,0 +1,194 @@
+//! Reports the scrubs and erasures of this node, and collects those of all nodes.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use node_core::ids::NodeUuid;
+use node_core::metadata::{Erase, Erasure, MetadataState};
+use quipu_proto::peer::v1 as pb;
+use quipu_proto::v1;
+
+use super::erasures::due_ms;
+use super::sweeps;
+use crate::Lifecycle;
+use node_cluster::ReplicaKind;
+use node_partition::findings::Findings;
+use node_runtime::limits;
+
+/// What each member has answered, by its id.
+pub struct IntegritySurvey(Vec<(u64, NodeUuid, Option<pb::SurveyIntegrityResponse>)>);
+
+impl Lifecycle {
+    /// The damage that scrubs and reads have found.
+    pub fn findings(&self) -> &Findings {
+        &self.host.findings
+    }
+
+    /// What scrubs could not repair, in the replicas that are still here.
+    pub fn damage(&self) -> Vec<String> {
+        let damage = &mut self.state.lock().damage;
+        damage.retain(|group, (id, _)| self.host.registry().replica_id(*group) == Some(*id));
+        damage.values().map(|(_, text)| text.clone()).collect()
+    }
+
+    /// The ids of the open erasures whose time is over.
+    pub fn overdue_erasures(&self) -> Vec<u64> {
+        let metadata = self.host.metadata();
+        let now_ms = self.host.clock().now_ms();
+        metadata
+            .open_erasures()
+            .filter(|(_, erasure)| due_ms(&metadata, erasure) < now_ms)
+            .map(|(id, _)| id)
+            .collect()
+    }
+
+    /// Also begins to verify a topic, if one is named.
+    pub fn own_report(&self, verify: Option<String>) -> pb::SurveyIntegrityResponse {
+        verify.into_iter().for_each(|topic| self.verify(topic));
+        let erasure_id = self.host.metadata().erasures().last_key_value().map_or(0, |(id, _)| *id);
+        let replicas = self.erasing_replicas();
+        let damage = self.damage().into_iter().take(limits::REPORTED_PARTITIONS_MAX).collect();
+        let state = self.state.lock();
+        let verifications =
+            state.scrubs.iter().filter_map(|(topic, it)| Some((topic.clone()?, it.clone())));
+        let node = Some(v1::NodeIntegrity {
+            node_id: self.host.label().0,
+            scrubbed_ms: state.stored.scrubbed_ms,
+            swept_ms: state.stored.swept_ms,
+            scrub: state.scrubs.get(&None).cloned(),
+            verifications: verifications.collect(),
+            repaired: self.host.findings.repaired().0,
+            damage,
+        });
+        pb::SurveyIntegrityResponse {
+            node,
+            replicas,
+            erasure_id,
+            sweep_failure: self.sweep_failure(),
+        }
+    }
+
+    /// Calls [`own_report`](Self::own_report) on all live nodes.
+    pub async fn survey(&self, verify: Option<&str>) -> IntegritySurvey {
+        let mut members =
+            Vec::from_iter(self.host.metadata().members().map(|(uuid, it)| (it.label.0, uuid)));
+        members.sort_unstable();
+        let answers = members.into_iter().map(|(id, uuid)| async move {
+            let verify = verify.map(str::to_owned);
+            if uuid == self.host.me() {
+                return (id, uuid, Some(self.own_report(verify)));
+            }
+            let Some(link) = self.host.peer(uuid).filter(|_| self.host.liveness().is_alive(uuid))
+            else {
+                return (id, uuid, None);
+            };
+            let request =
+                pb::SurveyIntegrityRequest { cluster_id: self.host.cluster_id().into(), verify };
+            (id, uuid, link.integrity(request).await.ok())
+        });
+        IntegritySurvey(join_all(answers).await)
+    }
+
+    /// Why this node's last sweep has failed.
+    pub fn sweep_failure(&self) -> Option<String> {
+        self.host.jobs().last_error(sweeps::NAME)
+    }
+
+    fn erasing_replicas(&self) -> Vec<pb::ErasingReplica> {
+        let topics = BTreeSet::from_iter(
+            self.host.metadata().open_erasures().map(|it| it.1.request.topic_id),
+        );
+        let mut found = Vec::new();
+        self.host.registry().each_local_replica(|replica| match replica.kind {
+            ReplicaKind::Partition { topic_id, number, .. } if topics.contains(&topic_id) => {
+                found.push((replica.group, topic_id, number));
+            }
+            _ => {}
+        });
+        let described = found.into_iter().map(|(group, topic_id, partition)| {
+            let open = self.host.registry().partition(group);
+            let failure = open.as_ref().and_then(|it| it.clean_failure()).map(|it| it.to_string());
+            pb::ErasingReplica {
+                topic_id: Bytes::copy_from_slice(topic_id.0.as_bytes()),
+                partition,
+                hidden_id: open.as_ref().map_or(0, |it| it.view().erasure_id()),
+                removed_id: open.as_ref().map_or(0, |it| it.removed_erasure_id()),
+                failure: failure.or_else(|| self.host.registry().why_closed(group)),
+                is_open: open.is_some(),
+            }
+        });
+        described.collect()
+    }
+}
+
+impl IntegritySurvey {
+    /// The number of partitions in which no replica hides the key yet, and whether all replicas of
+    /// the nodes that have answered do.
+    pub fn hiding(&self, id: u64, request: &Erase) -> (usize, bool) {
+        let answers = || self.0.iter().flat_map(|it| &it.2);
+        let replicas = || answers().flat_map(|answer| replicas_of(answer, request));
+        let hidden =
+            BTreeSet::from_iter(replicas().filter(|it| it.hidden_id >= id).map(|it| it.partition));
+        let all_hide = answers().all(|it| it.erasure_id >= id)
+            && replicas().all(|it| it.hidden_id >= id || !it.is_open);
+        ((0..request.partitions).len() - hidden.len(), all_hide)
+    }
+
+    pub fn describe(&self, metadata: &MetadataState) -> v1::DescribeIntegrityResponse {
+        let erasures = metadata.erasures().iter();
+        v1::DescribeIntegrityResponse {
+            nodes: self.0.iter().filter_map(|it| it.2.as_ref()?.node.clone()).collect(),
+            missing: self.0.iter().filter(|it| it.2.is_none()).map(|it| it.0).collect(),
+            erasures: erasures.map(|(id, it)| self.describe_erasure(metadata, *id, it)).collect(),
+        }
+    }
+
+    pub fn describe_erasure(
+        &self,
+        metadata: &MetadataState,
+        id: u64,
+        erasure: &Erasure,
+    ) -> v1::Erasure {
+        let Erasure { request, swept, done_ms, .. } = erasure;
+        let missing = self.0.iter().filter(|it| done_ms.is_none() && !swept.contains(&it.1));
+        let missing = missing.map(|(node, _, answer)| match answer {
+            Some(answer) => format!("node {node} {}", what_is_missing(answer, id, request)),
+            None => format!("node {node} does not answer"),
+        });
+        v1::Erasure {
+            id,
+            topic: request.topic.to_string(),
+            requested_ms: request.requested_ms,
+            due_ms: due_ms(metadata, erasure),
+            done_ms: *done_ms,
+            missing: missing.take(limits::REPORTED_PARTITIONS_MAX).collect(),
+            ..v1::Erasure::default()
+        }
+    }
+}
+
+fn replicas_of<'a>(
+    answer: &'a pb::SurveyIntegrityResponse,
+    request: &Erase,
+) -> impl Iterator<Item = &'a pb::ErasingReplica> {
+    let topic_id = request.topic_id.0.as_bytes();
+    answer
+        .replicas
+        .iter()
+        .filter(move |it| it.topic_id == topic_id[..] && it.partition < request.partitions)
+}
+
+fn what_is_missing(answer: &pb::SurveyIntegrityResponse, id: u64, request: &Erase) -> String {
+    let stored = Vec::from_iter(replicas_of(answer, request).filter(|it| it.removed_id < id));
+    let because =
+        |why: &Option<String>| why.as_ref().map_or(String::new(), |why| format!(": {why}"));
+    let Some(worst) = stored.iter().min_by_key(|it| (it.hidden_id >= id, it.failure.is_none()))
+    else {
+        return format!("has not swept its files{}", because(&answer.sweep_failure));
+    };
+    let step = if worst.hidden_id < id { "hidden the key in" } else { "rewritten" };
+    let more =
+        if stored.len() > 1 { format!(" and {} more", stored.len() - 1) } else { String::new() };
+    format!("has not {step} partition {}{more}{}", worst.partition, because(&worst.failure))
+}
