@@ -145,7 +145,7 @@ impl Group {
             }
         }
         if let Some(before) = &self.replica(probe).live
-            && before.run == live.run
+            && (before.run, before.instance) == (live.run, live.instance)
             && (live.term < before.term || live.committed < before.committed)
         {
             return Err(RaftViolation::WentBack {

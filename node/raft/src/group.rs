@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -130,6 +130,8 @@ pub(super) struct GroupParts {
 pub struct RaftGroup {
     group: GroupId,
     replica: ReplicaId,
+    /// Unique on this node since its start. A replica that is opened again gets another.
+    pub(super) instance: u64,
     raft: Raft,
     log: Arc<GroupLog>,
     applied_end: watch::Receiver<u64>,
@@ -214,6 +216,7 @@ impl RaftGroup {
         Ok(Self {
             group,
             replica,
+            instance: shared.instances.fetch_add(1, Ordering::Relaxed),
             raft,
             log,
             applied_end,

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -63,6 +64,8 @@ pub struct SharedLimits {
     pub admission: Arc<Admission>,
     pub(super) elections: Semaphore,
     pub(super) quorum_checks: Semaphore,
+    /// The Raft instances that this node has started.
+    pub(super) instances: AtomicU64,
 }
 
 impl SharedLimits {
@@ -72,6 +75,7 @@ impl SharedLimits {
             admission: Admission::new(),
             elections: Semaphore::new(limits::ELECTIONS_AT_ONCE),
             quorum_checks: Semaphore::new(limits::QUORUM_CHECKS_AT_ONCE),
+            instances: AtomicU64::new(0),
         })
     }
 }

@@ -19,6 +19,8 @@ pub struct LiveReplica {
     pub group: u32,
     /// The replica's id, which its group never reuses.
     pub replica: u64,
+    /// Changes when the node opens the replica again, which forgets what was only in memory.
+    pub instance: u64,
     /// Whether the replica believes that it is the leader.
     pub leads: bool,
     pub term: u64,
@@ -73,6 +75,7 @@ pub fn live_replica(raft: &RaftGroup) -> LiveReplica {
     LiveReplica {
         group: raft.group().0,
         replica: raft.replica().0,
+        instance: raft.instance,
         leads: super::group::role_of(&metrics) == Role::Leader,
         term: metrics.current_term,
         last_index: metrics.last_log_index,

@@ -32,6 +32,8 @@ pub struct RaftProbe {
 pub struct LiveReplica {
     /// How many times the node has started.
     pub run: u64,
+    /// Changes when a running node opens the replica again, as after damage. Raft then restarts.
+    pub instance: u64,
     pub role: RaftRole,
     pub term: u64,
     /// The last log index, including entries that are not on disk yet.

@@ -28,6 +28,7 @@ impl Fixture {
             node: replica,
             live: Some(LiveReplica {
                 run: 1,
+                instance: 0,
                 role: if replica == 1 { RaftRole::Leader } else { RaftRole::Other },
                 term: 1,
                 last_index: Some(1),
@@ -167,6 +168,16 @@ fn what_a_running_replica_knows_never_goes_back_and_a_restart_may_forget_it() {
     fixture.live(3).committed = None;
     fixture.live(3).run = 2;
     assert_eq!(fixture.observe(), Ok(()));
+}
+
+#[test]
+fn a_replica_that_is_opened_again_between_two_probes_may_forget_its_commit_index_once() {
+    let mut fixture = Fixture::new();
+    fixture.live(3).committed = Some(id(1, 0));
+    fixture.live(3).instance = 1;
+    assert_eq!(fixture.observe(), Ok(()));
+    fixture.live(3).committed = None;
+    assert_eq!(fixture.kind(), "raft-went-back");
 }
 
 #[test]

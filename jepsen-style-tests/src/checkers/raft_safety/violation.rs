@@ -13,7 +13,7 @@ pub enum RaftViolation {
     ElectedWithoutMajority { group: u32, leader: u64, term: u64 },
     /// A persisted vote regressed, or changed to another candidate in the same term.
     VoteFell { group: u32, replica: u64, before: Vote, now: Option<Vote> },
-    /// A replica's term or commit index decreased without a restart.
+    /// A replica's term or commit index decreased without a restart of its Raft instance.
     WentBack {
         group: u32,
         replica: u64,

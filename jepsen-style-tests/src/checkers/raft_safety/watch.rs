@@ -95,6 +95,7 @@ fn digest(disk: &dyn Engine, group: u32, index: u64) -> Option<EntryDigest> {
 fn live(open: &probe::LiveReplica, run: u64) -> LiveReplica {
     LiveReplica {
         run,
+        instance: open.instance,
         role: if open.leads { RaftRole::Leader } else { RaftRole::Other },
         term: open.term,
         last_index: open.last_index,
