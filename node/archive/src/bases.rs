@@ -177,7 +177,7 @@ impl Backups {
         self.host.archive.check_up().map_err(not_now)?;
         let replica =
             self.host.registry().replica(group).ok_or_else(|| not_now("the replica is closed"))?;
-        let backup = Backup { folder, ..self.archive.proven().await? };
+        let backup = Backup { folder, ..self.host.archive.proven().await? };
         let mut writer = ObjectWriter::of_base(backup, group, number, random_u64());
         let mut chain = Chain { number, ..Chain::default() };
         let mut with_entries = need.is_old;

@@ -142,7 +142,8 @@ impl Status<'_> {
 
     /// Without any backup, its age counts from `on_since_ms`.
     pub(super) fn set_backup_metrics(self, on_since_ms: u64) {
-        let (metrics, status) = (self.host.metrics().object_store, self.backup_status());
+        let metrics = &self.host.metrics().object_store;
+        let status = self.backup_status();
         let since_ms = self.known_through_ms().unwrap_or(on_since_ms);
         let age_ms =
             if self.host.archive.is_on() { status.now_ms.saturating_sub(since_ms) } else { 0 };
@@ -156,7 +157,7 @@ impl Status<'_> {
         self,
         Report { latest, mut problems, is_lost }: Report<'_>,
     ) -> BackupProgress {
-        let known = BackupProgress::clone(self.host.archive.progress());
+        let known = BackupProgress::clone(&self.host.archive.progress());
         let known_ms = known.status.as_ref().and_then(|status| status.through_ms);
         let mut progress = match latest.filter(|latest| through_ms(latest) >= known_ms) {
             Some(latest) => self.progress_by(latest),

@@ -41,7 +41,7 @@ pub enum ReplicaKind {
 }
 
 impl LocalReplica {
-    pub(crate) fn to_manifest(&self) -> ManifestEntry {
+    pub fn to_manifest(&self) -> ManifestEntry {
         let mut writer = Writer::default();
         let mut version = VERSION;
         self.replica.write(&mut writer);
@@ -70,7 +70,7 @@ impl LocalReplica {
         ManifestEntry { group: self.group, version, body: writer.finish() }
     }
 
-    pub(crate) fn of_manifest(record: &ManifestEntry) -> Result<Self, DecodeError> {
+    pub fn of_manifest(record: &ManifestEntry) -> Result<Self, DecodeError> {
         let mut reader = Reader::new("hosted replica", record.body.clone());
         if !(VERSION..=VERSION_MAX).contains(&record.version) {
             return Err(reader.invalid("its version is not known"));

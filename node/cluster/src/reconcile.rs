@@ -215,7 +215,7 @@ impl Reconciliation<'_> {
     /// Updates this node's addresses, version and rack in the metadata if they have changed.
     async fn register_if_changed(self, metadata: &MetadataState) {
         let Some(spec) = self.host.own_spec() else { return };
-        let known = metadata.nodes().get(self.host.node_ctx.me);
+        let known = metadata.nodes().get(&self.host.node_ctx.me);
         let same = known
             .is_some_and(|known| known.address == spec.address && known.version == spec.version);
         if !same {
@@ -225,7 +225,7 @@ impl Reconciliation<'_> {
         let rack = &self.host.node_ctx.config.rack;
         let admitted = metadata.level() >= FeatureLevel::MEMBERSHIP;
         if admitted && known.is_some_and(|known| known.rack != *rack) {
-            let host = self.host.node_ctx.me;
+            let node = self.host.node_ctx.me;
             let rack = rack.clone();
             self.propose_best_effort(MetadataCommand::SetRack { node, rack }).await;
         }
@@ -238,7 +238,7 @@ impl Reconciliation<'_> {
         let admitted =
             metadata.level() >= FeatureLevel::KAFKA || zoo::is(Bug::CommandBeforeItsLevel);
         if admitted && known.is_some_and(|known| known.kafka_address != address) {
-            let host = self.host.node_ctx.me;
+            let node = self.host.node_ctx.me;
             self.propose_best_effort(MetadataCommand::SetKafkaAddress { node, address }).await;
         }
         let more = |all: Vec<ListenerConfig>| {
@@ -247,7 +247,7 @@ impl Reconciliation<'_> {
                 .filter_map(|listener| listener.advertise.to_string().parse().ok())
                 .collect()
         };
-        let host = self.host.node_ctx.me;
+        let node = self.host.node_ctx.me;
         let config = &self.host.node_ctx.config;
         let addresses = MoreAddresses {
             grpc: more(config.grpc_listeners()),

@@ -76,19 +76,19 @@ impl Registry {
     }
 
     /// The open replicas of the coordinators.
-    pub(super) fn coordinators(&self) -> Vec<Arc<Replica>> {
+    pub fn coordinators(&self) -> Vec<Arc<Replica>> {
         let groups = GroupId::COORDINATOR_FIRST..GroupId::PARTITION_FIRST;
         self.lock().open.range(groups).map(|(_, replica)| replica.clone()).collect()
     }
 
     /// How long a job that visits all replicas should pause, with `each` for one of them.
-    pub(super) fn scan_pause(&self, each: Duration) -> Duration {
+    pub fn scan_pause(&self, each: Duration) -> Duration {
         let replicas = self.lock();
         limits::for_groups(each, replicas.open.len() + replicas.closed.len())
     }
 
     /// The id of this node's replica of a group, open or closed.
-    pub(super) fn replica_id(&self, group: GroupId) -> Option<ReplicaId> {
+    pub fn replica_id(&self, group: GroupId) -> Option<ReplicaId> {
         let replicas = self.lock();
         let closed = || replicas.closed.get(&group).map(|closed| closed.local_replica.replica);
         replicas.open.get(&group).map(|replica| replica.local_replica().replica).or_else(closed)
@@ -102,7 +102,7 @@ impl Registry {
     }
 
     /// All local replicas, open or closed, in the order of their groups.
-    pub(super) fn local_replicas(&self) -> Vec<LocalReplica> {
+    pub fn local_replicas(&self) -> Vec<LocalReplica> {
         let mut all = Vec::new();
         self.each_local_replica(|local_replica| all.push(local_replica.clone()));
         all
@@ -110,7 +110,7 @@ impl Registry {
 
     /// Like [`Self::local_replicas`] without cloning, for frequent callers. Holds the lock, so
     /// `visit` must not use the registry.
-    pub(super) fn each_local_replica(&self, visit: impl FnMut(&LocalReplica)) {
+    pub fn each_local_replica(&self, visit: impl FnMut(&LocalReplica)) {
         let replicas = self.lock();
         let open = replicas.open.values().map(|replica| replica.local_replica());
         let closed = replicas.closed.values().map(|closed| &closed.local_replica);
@@ -130,7 +130,7 @@ impl Registry {
     }
 
     /// Whether the local replica of a group is closed, and an attempt to open it has failed.
-    pub(super) fn has_failed(&self, group: GroupId) -> bool {
+    pub fn has_failed(&self, group: GroupId) -> bool {
         self.lock().closed.get(&group).is_some_and(|closed| closed.why.is_some())
     }
 
@@ -338,7 +338,7 @@ impl Registry {
 
     /// Writes through the log writer's queue, behind the replica's pending writes. A direct write
     /// could overtake them, and they would then restore rows that it has deleted.
-    pub(super) async fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
+    pub async fn write(&self, batch: WriteBatch) -> Result<(), StorageError> {
         let (sender, receiver) = oneshot::channel();
         let done = Box::new(move |result| drop(sender.send(result)));
         self.opener.groups.writer.submit(WriteRequest { batch, sync: true, done });

@@ -50,7 +50,7 @@ pub enum OpenError {
 
 impl OpenError {
     /// Whether the error means that the replica's stored state cannot be trusted.
-    pub(super) fn is_damage(&self) -> bool {
+    pub fn is_damage(&self) -> bool {
         match self {
             Self::Damaged(_) | Self::Storage(StorageError::Damaged { .. }) => true,
             Self::State(error) => {

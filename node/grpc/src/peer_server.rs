@@ -129,7 +129,7 @@ impl pb::peer_server::Peer for PeerServer {
     async fn backup(&self, request: Request<pb::BackupRequest>) -> Answer<pb::BackupResponse> {
         let pb::BackupRequest { cluster_id, step } = request.into_inner();
         let step = step.ok_or_else(|| Status::unimplemented("this node knows no such step"))?;
-        Ok(Response::new(cluster_node(&self.0, &cluster_id)?.serve_backup(step).await))
+        Ok(Response::new(cluster_node(&self.0, &cluster_id)?.backups().serve_backup(step).await))
     }
 
     async fn read_block(&self, request: Request<pb::OffsetRequest>) -> Answer<pb::OffsetResponse> {

@@ -77,7 +77,7 @@ impl ReplicaScrub<'_> {
 
     /// Goes on after an entry that can't be repaired, up to a limit: each takes seconds.
     async fn check_entries(&self) -> Result<(), ScrubError> {
-        let (log, engine) = (self.replica.raft().log(), &*self.lifecycle.host.engine());
+        let (log, engine) = (self.replica.raft().log(), &**self.lifecycle.host.engine());
         let begin = || self.replica.partition().map(|it| ChainCheck::new(it, engine));
         let mut chain = run_in_place(WorkClass::Upkeep, begin).await;
         let (mut indexes, mut bytes_max, mut errors) = (log.settled(), STEP_BYTES, Vec::new());

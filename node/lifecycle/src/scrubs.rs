@@ -83,7 +83,6 @@ impl Job for Verifications {
 
 /// Scrubs the replicas of a topic, or without one all replicas from the group `first` on.
 async fn scrub(lifecycle: &Arc<Lifecycle>, topic: Option<String>, first: GroupId) {
-    let upkeep = &node;
     let mut replicas = lifecycle.host.registry().local_replicas();
     replicas.retain(|replica| match (&replica.kind, &topic) {
         (ReplicaKind::Partition { topic: own, .. }, Some(topic)) => own.as_str() == topic,

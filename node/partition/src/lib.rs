@@ -71,6 +71,7 @@ use tokio::sync::{Notify, RwLock, Semaphore, watch};
 pub use append::{AppendError, Appended, Appender, NewAppend, Ticket};
 pub use back_pointers::RecordRef;
 pub use barrier::{Level, ReadError};
+pub use blocks::LostSegments;
 pub use cleaner::{CleanError, CleanPolicy, PassKind};
 pub use entry_cache::EntryCache;
 pub use erased_version::ErasedVersion;

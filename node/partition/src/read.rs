@@ -68,7 +68,7 @@ pub enum BatchReadError {
 
 /// Consecutive batches, concatenated.
 #[derive(Debug, Clone, Default)]
-pub struct BatchRun {
+pub(crate) struct BatchRun {
     pub bytes: Bytes,
     /// The offset after the last record; the requested offset if nothing was read.
     pub next_offset: u64,

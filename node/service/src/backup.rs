@@ -35,7 +35,7 @@ pub async fn back_up(ctx: &RequestContext) -> ApiResult<BackupStatus> {
         return Err(ApiError::invalid(format!("cluster {successor} has taken over; {UNFENCE}")));
     }
     let now_ms = node.backups().back_up(deadline).await.map_err(of_step)?;
-    visible(ctx, BackupStatus { now_ms, ..node.backup_status() })
+    visible(ctx, BackupStatus { now_ms, ..node.backups().status().backup_status() })
 }
 
 /// It needs the same permissions as any other change of the store.

@@ -1,8 +1,6 @@
 //! Begins a restore that is checked: gives the cluster its store, its settings and users, stores
 //! the plan, and creates the topics.
 
-use std::sync::Arc;
-
 use node_backup::Moment;
 use node_core::access::AccessChange;
 use node_core::ids::{ClusterId, TopicId, TopicName};

@@ -2,7 +2,6 @@
 //! the offsets and idempotency keys, fences the old cluster, and lets all topics serve at once.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};

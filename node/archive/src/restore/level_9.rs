@@ -65,7 +65,7 @@ impl Restorer<'_> {
         let mut checked = self.check_restore(asked, shown).await?;
         checked.summary.takes_over = false;
         self.take_store(asked, &mut checked).await?;
-        if !is_own_store(self.host.metadata(), &checked.url) {
+        if !is_own_store(&self.host.metadata(), &checked.url) {
             return Err(refused(
                 "below feature level 10, a cluster restores only from its own store, and must be \
                  able to write there; run `quipu upgrade finalize`",

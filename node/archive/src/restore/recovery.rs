@@ -1,7 +1,5 @@
 //! Lets the topics of a recovered survivor serve, once it knows where their partitions end.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use node_backup::{Backup, cluster_of};
 use node_core::groups::{CommitOffsets, GroupCommand, GroupTable, OffsetCommit};

@@ -143,7 +143,8 @@ impl Restorer<'_> {
 
     /// From memory, from its store, or from another node. Refused only if none of them has it.
     pub(super) async fn load_plan(self, name: &str) -> StepResult<Arc<RestorePlan>> {
-        let (seeds, (folder, id)) = (self.backups.seeds, folder_of(name)?);
+        let seeds = &self.backups.seeds;
+        let (folder, id) = folder_of(name)?;
         let _loading = seeds.loading.lock().await;
         if let Some(plan) = seeds.known(name) {
             return Ok(plan);

@@ -2,7 +2,6 @@
 //! nothing, and needs only read access.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use node_backup::{Backup, Moment, add_erasures, cluster_of, erased_keys, sources_of, through_ms};
 use node_core::access::SYSTEM_TOPIC_IDS;

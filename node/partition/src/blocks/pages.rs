@@ -21,7 +21,7 @@ use node_runtime::env::{WorkClass, run_blocking};
 use node_runtime::limits;
 use node_storage::{Space, WriteBatch, keys, row};
 
-pub struct BlockPages {
+pub(crate) struct BlockPages {
     pub(crate) shared: Arc<PartitionShared>,
     pub(crate) keys: KeyPages,
 }
