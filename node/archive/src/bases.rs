@@ -182,14 +182,14 @@ impl Backups {
         let mut chain = Chain { number, ..Chain::default() };
         let mut with_entries = need.is_old;
         if let Some(partition) = replica.partition() {
-            if partition.is_mending().await {
+            if partition.cleaner().is_mending().await {
                 return Err(not_now("its segments are being uploaded again"));
             }
-            partition.probe_foreign().await;
+            partition.cleaner().probe_foreign().await;
             // A backlog may never end, and a restore must not replay all that has come meanwhile.
             let policy = self.host.clean_policy(&self.host.metadata(), partition);
             if let Some(policy) = policy
-                && partition.has_upload_backlog(&policy).await
+                && partition.cleaner().has_upload_backlog(&policy).await
             {
                 if !need.is_large {
                     return Err(not_now("its old records are being uploaded"));
@@ -231,13 +231,14 @@ impl Backups {
     /// Returns the last erasure whose records the snapshot lacks.
     async fn upload_pages(
         &self,
-        partition: &Partition,
+        partition: &Arc<Partition>,
         chain: &mut Chain,
         writer: &mut ObjectWriter,
     ) -> Result<u64, BaseError> {
         // Passes to the store may follow each other without a pause, but their pages are few.
         let is_remote = partition.view().is_remote();
-        let mut paused = if is_remote { None } else { Some(partition.pause_cleaner().await) };
+        let mut paused =
+            if is_remote { None } else { Some(partition.cleaner().pause_cleaner().await) };
         let Some(mut base) = partition.base(self.host.engine().clone()).await.map_err(not_now)?
         else {
             // Its log has all records, so it needs none of the segments that it had.

@@ -52,7 +52,7 @@ impl Backups {
         let mut suspects = Vec::new();
         suspects.extend((!groups.is_empty() && self.seeds.take_loss()).then(Suspect::default));
         for partition in replicas.iter().filter_map(|replica| replica.partition()) {
-            let (group, lost) = (partition.group().0, &mut *partition.lost_segments());
+            let (group, lost) = (partition.group().0, &mut *partition.cleaner().lost_segments());
             let segments = match (groups.is_empty(), partition.leads()) {
                 (true, true) => Vec::new(),
                 (true, false) => lost.take(),
@@ -91,7 +91,7 @@ impl Backups {
             if let Some(partition) =
                 self.host.registry().partition(GroupId(group)).filter(|it| it.leads())
             {
-                partition.lost_segments().suspect(&RemoteSegment::decode(segment)?);
+                partition.cleaner().lost_segments().suspect(&RemoteSegment::decode(segment)?);
             }
         }
         let replicas =
@@ -236,7 +236,7 @@ impl Backups {
     }
 
     /// Adds its sizes, and what it lacks in the store.
-    fn note_partition(&self, group: &mut GroupBackup, partition: &Partition, sequence: u64) {
+    fn note_partition(&self, group: &mut GroupBackup, partition: &Arc<Partition>, sequence: u64) {
         let (view, term) = (partition.view(), partition.raft().summary().term);
         let remote = view.sealed.as_ref().filter(|sealed| sealed.remote.is_some());
         group.local_bytes = view.local_bytes();
@@ -245,9 +245,10 @@ impl Backups {
             remote.is_some_and(|it| it.own_end(self.host.archive.folder()) < it.offsets.end);
         // Also with the tier, which may be turned off while no round can end.
         group.is_recalling = !view.is_local();
-        group.erased_id = view.sealed.as_ref().map_or(0, |it| it.last_pass.erased_id_last);
-        group.failure = partition.store_failure().unwrap_or(std::mem::take(&mut group.failure));
-        let lost = &mut *partition.lost_segments();
+        group.erased_id = view.cleaned_erasure_id();
+        group.failure =
+            partition.cleaner().store_failure().unwrap_or(std::mem::take(&mut group.failure));
+        let lost = &mut *partition.cleaner().lost_segments();
         if std::mem::replace(&mut lost.term, term) != term {
             group
                 .lost
@@ -265,16 +266,25 @@ impl Backups {
     }
 
     /// What a restored partition must do before it may serve.
-    fn awaited_by_restore(&self, partition: &Partition, view: &PartitionView) -> Option<String> {
+    fn awaited_by_restore(
+        &self,
+        partition: &Arc<Partition>,
+        view: &PartitionView,
+    ) -> Option<String> {
         let metadata = self.host.metadata();
         let policy = self.host.clean_policy(&metadata, partition)?;
         let is_tiered = policy.config.is_tiered() && self.host.archive.is_on();
-        let what = match view.sealed.as_ref().is_some_and(|it| it.erased.has_inherited()) {
+        let what = match view.erased_keys().has_inherited() {
             _ if policy.recalls => "its records are being downloaded",
             true if !is_tiered => "erased records are being removed",
             _ => return None,
         };
-        Some(partition.clean_failure().map_or(what.to_owned(), |error| format!("{what}: {error}")))
+        Some(
+            partition
+                .cleaner()
+                .clean_failure()
+                .map_or(what.to_owned(), |error| format!("{what}: {error}")),
+        )
     }
 
     /// At least the first of the entries, and at most a chunk.

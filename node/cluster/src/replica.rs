@@ -236,7 +236,7 @@ impl Opener {
         spawn_until(&closed, async move {
             futures::join!(
                 own.follow_log_start(),
-                own.index_events(),
+                own.events().index_events(),
                 backfill_keys(own.clone(), metadata.clone()),
                 find_misplaced_keys(own.clone(), number, metadata),
             );
@@ -364,9 +364,9 @@ async fn backfill_keys(
     partition: Arc<Partition>,
     mut metadata: watch::Receiver<Arc<MetadataState>>,
 ) {
-    partition.wait_for_keys_setting().await;
+    partition.keys().wait_for_keys_setting().await;
     if metadata.wait_for(|state| state.level() >= FeatureLevel::KEYS_ON_DISK).await.is_ok() {
-        Box::pin(partition.backfill_keys()).await;
+        Box::pin(partition.keys().backfill_keys()).await;
     }
 }
 
@@ -380,7 +380,7 @@ async fn find_misplaced_keys(
         let groups = &metadata.topics().get(&partition.topic)?.partitions;
         u32::try_from(groups.len()).ok().filter(|_| groups.contains(&partition.group()))
     };
-    partition.wait_for_keys_setting().await;
+    partition.keys().wait_for_keys_setting().await;
     let known =
         metadata.wait_for(|state| count_in(state).is_some()).await.map(|state| count_in(&state));
     if let Ok(Some(count)) = known {

@@ -63,13 +63,13 @@ impl Coordinators {
     pub async fn wait_for_markers(self: &Arc<Self>, partition: &Partition) {
         let (end, until) = (partition.view().high_watermark, Instant::now() + limits::MARKER_WAIT);
         let oldest = || {
-            let all = partition.open_transactions();
+            let all = partition.transactions().open_transactions();
             all.oldest().filter(|it| it.base_offset < Some(end)).map(|it| it.transaction.clone())
         };
         while let Some(transaction) = oldest() {
             tokio::select! {
                 biased;
-                has_ended = partition.ends_by(&transaction, until) => if !has_ended {
+                has_ended = partition.transactions().ends_by(&transaction, until) => if !has_ended {
                     return;
                 },
                 true = self.is_undecided(&transaction, partition.group(), until) => return,
@@ -101,7 +101,11 @@ impl Coordinators {
             let deadline = Instant::now() + limits::TRANSACTION_CALL_WITHIN;
             match (&command, self.host.registry().partition(group)) {
                 (Command::Named(transaction, Action::Marker(decision)), Some(partition)) => {
-                    let written = partition.write_marker(transaction.clone(), *decision, deadline);
+                    let written = partition.transactions().write_marker(
+                        transaction.clone(),
+                        *decision,
+                        deadline,
+                    );
                     written.await.map_err(|_| RaftGroupError::OutcomeUnknown)?;
                     return Ok(Ok(Outcome::Done));
                 }

@@ -78,7 +78,7 @@ async fn producers(
         tracing::error!(%topic, number, %error, "the producers of a partition can't be read");
         failure(ResponseError::KafkaStorageError, "its producers can't be read; see the node's log")
     })?;
-    let open = partition.open_transactions();
+    let open = partition.transactions().open_transactions();
     Ok(producers
         .iter()
         .map(|it| state(it, open.of(it.id).and_then(|open| open.base_offset)))

@@ -144,7 +144,11 @@ async fn abort_one(
     let partition =
         route::leader_partition(&node, &name, Instant::now() + limits::CALL_WITHIN).await?;
     let producer = ProducerId(marker.producer_id.0.cast_unsigned());
-    let open = partition.open_transactions().of(producer).map(|open| open.transaction.clone());
+    let open = partition
+        .transactions()
+        .open_transactions()
+        .of(producer)
+        .map(|open| open.transaction.clone());
     match open {
         Some(open) if session_out(open.session).1 != marker.producer_epoch => {
             Err(Refusal::Fenced.into())

@@ -47,8 +47,9 @@ impl Job for Cleaning {
                 continue;
             };
             let result = Box::pin(self.clean(partition, policy)).await;
-            if self.kind == PassKind::Seal && (result.is_err() || !partition.is_pausing()) {
-                partition.note_turn(&result);
+            if self.kind == PassKind::Seal && (result.is_err() || !partition.cleaner().is_pausing())
+            {
+                partition.cleaner().note_turn(&result);
             }
             let Err(error) = result else { continue };
             let group = partition.group();
@@ -91,17 +92,17 @@ impl Cleaning {
         // A step that fails must not keep the later ones from repairing it, or from their work.
         let mut tended = Ok(());
         if self.kind == PassKind::Seal {
-            tended = partition.mend_segments(&policy).await;
+            tended = partition.cleaner().mend_segments(&policy).await;
         }
         // In both jobs, because a partition may be in a pass whenever the other one looks.
         if lifecycle.host.liveness().clock_is_trusted() {
-            tended = tended.and(partition.expire_blocks(&policy).await);
+            tended = tended.and(partition.cleaner().expire_blocks(&policy).await);
         }
         // The first restored partitions' copies would delay those that don't serve yet.
         if self.kind == PassKind::Seal && policy.uploads && !lifecycle.host.is_seeding() {
-            tended = tended.and(partition.adopt_blocks().await);
+            tended = tended.and(partition.cleaner().adopt_blocks().await);
         }
-        if !partition.needs_pass(self.kind, &policy).await? {
+        if !partition.cleaner().needs_pass(self.kind, &policy).await? {
             return tended;
         }
         // An earlier leader may have known newer settings, and built its blocks by them.
@@ -109,8 +110,8 @@ impl Cleaning {
             lifecycle.host.fresh_metadata(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
         match lifecycle.host.clean_policy(&metadata, partition) {
             Some(fresh) if fresh.recalls != policy.recalls => {}
-            Some(fresh) if fresh.recalls => partition.recall_blocks().await?,
-            Some(fresh) => partition.clean(self.kind, &fresh).await?,
+            Some(fresh) if fresh.recalls => partition.cleaner().recall_blocks().await?,
+            Some(fresh) => partition.cleaner().clean(self.kind, &fresh).await?,
             None => {}
         }
         tended

@@ -51,7 +51,7 @@ impl Job for Hiding {
                     .collect();
                 if !keys.is_empty() {
                     let salt = topic.salt();
-                    proposals.push(async move { partition.hide(salt, keys).await });
+                    proposals.push(async move { partition.cleaner().hide(salt, keys).await });
                 }
             }
         }

@@ -102,21 +102,22 @@ impl ReplicaScrub<'_> {
     }
 
     async fn check_blocks(&self, partition: &Partition) -> Result<(), ScrubError> {
-        let sealed = || partition.view().sealed.unwrap_or_default();
-        let (mut offsets, mut tree) = (sealed().offsets.clone(), Frontier::default());
+        let mut offsets = partition.view().block_offsets();
+        let mut tree = Frontier::default();
         while !offsets.is_empty() {
-            let (step, generation) = (self.begin_step().await, sealed().generation);
+            let step = self.begin_step().await;
+            let generation = partition.view().generation();
             let (end, bytes) = match partition.scrub_block(offsets.start, &mut tree).await {
                 // The other replicas may have replaced the block, or this one has dropped it.
                 Err(_)
-                    if sealed().generation != generation
-                        || offsets.start < sealed().offsets.start =>
+                    if partition.view().generation() != generation
+                        || offsets.start < partition.view().block_offsets().start =>
                 {
                     (offsets.start, 0)
                 }
                 checked => checked?,
             };
-            offsets.start = end.max(sealed().offsets.start);
+            offsets.start = end.max(partition.view().block_offsets().start);
             self.end_step(step, bytes).await;
         }
         Ok(())

@@ -108,7 +108,10 @@ impl Lifecycle {
         });
         let described = found.into_iter().map(|(group, topic_id, partition)| {
             let open = self.host.registry().partition(group);
-            let failure = open.as_ref().and_then(|it| it.clean_failure()).map(|it| it.to_string());
+            let failure = open
+                .as_ref()
+                .and_then(|open| open.cleaner().clean_failure())
+                .map(|it| it.to_string());
             pb::ErasingReplica {
                 topic_id: Bytes::copy_from_slice(topic_id.0.as_bytes()),
                 partition,

@@ -16,9 +16,10 @@ use parking_lot::Mutex;
 use quipu_batch::sparse::SparseBatch;
 use quipu_batch::{BatchHeader, transactional};
 
+use super::BatchReadError;
 use super::index::IndexError;
 use super::read::BatchRun;
-use super::{BatchReadError, Partition};
+use crate::Transactions;
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 use node_storage::keys::{self, KeyKind};
@@ -86,10 +87,10 @@ impl AbortedIndex {
     }
 }
 
-impl Partition {
+impl Transactions<'_> {
     /// The aborted transactions that overlap these batches. One that is open may abort later.
-    async fn aborted_in(&self, batches: &Bytes) -> Result<Vec<Aborted>, BatchReadError> {
-        let aborted_end = self.shared.view.borrow().aborted_end;
+    async fn aborted_in(self, batches: &Bytes) -> Result<Vec<Aborted>, BatchReadError> {
+        let aborted_end = self.partition.shared.view.borrow().aborted_end;
         let mut candidates = with_headers(batches)
             .map(|(_, header)| header)
             .take_while(|header| header.base_offset < aborted_end)
@@ -97,13 +98,14 @@ impl Partition {
             .map(|header| header.base_offset);
         let Some(offset) = candidates.next() else { return Ok(Vec::new()) };
         let offsets = offset..candidates.last().unwrap_or(offset) + 1;
-        let found = run_in_place(WorkClass::Client, || self.shared.aborted.overlapping(&offsets));
+        let found =
+            run_in_place(WorkClass::Client, || self.partition.shared.aborted.overlapping(&offsets));
         let deleted = BatchReadError::Record { offset, reason: "retention has just deleted it" };
         found.await.map_err(IndexError::from)?.ok_or(deleted)
     }
 
     /// Replaces the aborted ones among batches below the stable offset by placeholders.
-    pub(super) async fn hide_aborted(&self, batches: Bytes) -> Result<Bytes, BatchReadError> {
+    pub(super) async fn hide_aborted(self, batches: Bytes) -> Result<Bytes, BatchReadError> {
         let aborted = self.aborted_in(&batches).await?;
         if aborted.is_empty() {
             return Ok(batches);
@@ -122,7 +124,7 @@ impl Partition {
     /// Leaves only the committed records of the run's atomic appends; an undecided one counts as
     /// committed. With `lists_others`, returns Kafka's aborted transactions that have a batch here.
     pub(super) async fn resolve_atomic(
-        &self,
+        self,
         run: &mut BatchRun,
         lists_others: bool,
     ) -> Result<Vec<Aborted>, BatchReadError> {

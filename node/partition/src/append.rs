@@ -168,7 +168,7 @@ impl Partition {
         {
             return Err(AppendError::DiskFull);
         }
-        self.wait_for_locks(&append, waits_for_locks, deadline).await?;
+        self.transactions().wait_for_locks(&append, waits_for_locks, deadline).await?;
         if append.keys.is_some() && !is_marker {
             let resumed = tokio::time::timeout_at(deadline, self.append_pause.read()).await;
             drop(resumed.map_err(|_| AppendError::Overloaded)?);

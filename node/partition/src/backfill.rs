@@ -5,36 +5,36 @@ use node_core::partition::{IndexKeys, KeyHash};
 use quipu_batch::{BatchError, BatchHeader, Records};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Partition;
 use super::read::BatchReader;
 use super::scan::{self, Visitor};
+use crate::Keys;
 use node_raft::Role;
 use node_runtime::admission::Work;
 use node_runtime::env::WorkClass;
 use node_runtime::limits;
 
-impl Partition {
+impl Keys<'_> {
     /// Waits until the topic has `keys=indexed`, which it then keeps.
-    pub async fn wait_for_keys_setting(&self) {
-        drop(self.config.subscribe().wait_for(|config| config.keys_indexed).await);
+    pub async fn wait_for_keys_setting(self) {
+        drop(self.partition.config.subscribe().wait_for(|config| config.keys_indexed).await);
     }
 
     /// Waits until the index covers the whole log, for at most [`limits::KEY_INDEX_WAIT`].
-    pub async fn wait_for_key_index(&self, deadline: Instant) {
-        let mut views = self.shared.view.subscribe();
+    pub async fn wait_for_key_index(self, deadline: Instant) {
+        let mut views = self.partition.shared.view.subscribe();
         let built = views.wait_for(|view| view.keys_end == view.high_watermark);
         drop(timeout_at(deadline.min(Instant::now() + limits::KEY_INDEX_WAIT), built).await);
     }
 
     /// Indexes all records that were appended without their keys, for as long as the replica is
     /// open: a leader that has not heard of the setting yet may add more.
-    pub async fn backfill_keys(&self) {
+    pub async fn backfill_keys(self) {
         let mut left_min = u64::MAX;
         loop {
             let left = self.unindexed();
             if left == 0 {
                 left_min = u64::MAX;
-                self.shared.keys_behind.notified().await;
+                self.partition.shared.keys_behind.notified().await;
                 continue;
             }
             // The index never reaches an end that keeps moving, so appends pause once it gains
@@ -53,14 +53,14 @@ impl Partition {
     }
 
     /// The number of records whose keys are not indexed.
-    fn unindexed(&self) -> u64 {
-        let view = self.shared.view.borrow();
+    fn unindexed(self) -> u64 {
+        let view = self.partition.shared.view.borrow();
         view.high_watermark - view.keys_end
     }
 
     /// Returns with fewer than `left_min` records left, so that every pause brings the end nearer.
-    async fn index_without_appends(&self, left_min: u64) -> Option<()> {
-        let _paused = self.append_pause.write().await;
+    async fn index_without_appends(self, left_min: u64) -> Option<()> {
+        let _paused = self.partition.append_pause.write().await;
         let mut steps = 0;
         while self.unindexed() > 0 && steps < limits::BACKFILL_PAUSED_STEPS {
             self.index_next().await?;
@@ -70,35 +70,43 @@ impl Partition {
     }
 
     /// Proposes the keys of the next records. `None` on a follower, and after a failure.
-    async fn index_next(&self) -> Option<()> {
-        if self.raft.role() != Role::Leader {
+    async fn index_next(self) -> Option<()> {
+        if self.partition.raft.role() != Role::Leader {
             return None;
         }
         let log = |failure: &dyn std::fmt::Display| {
-            tracing::debug!(group = %self.group(), %failure, "keys were not indexed");
+            tracing::debug!(group = %self.partition.group(), %failure, "keys were not indexed");
         };
-        let view = self.view();
+        let view = self.partition.view();
         let base_offset = view.keys_end.max(view.log_start);
-        let time = self.stamp(self.context.clock.now_ms());
+        let time = self.partition.stamp(self.partition.context.clock.now_ms());
         let mut command =
             IndexKeys { time, keys_end: view.keys_end, base_offset, keys: Vec::new() };
         if base_offset < view.stable_offset {
             // While appends are paused for these steps, they wait for nothing else.
-            let is_paused = self.append_pause.try_read().is_err();
-            let _permit = if is_paused { None } else { Some(self.admit(Work::Index, 0).await) };
-            let reader = BatchReader { disk: WorkClass::Index, ..self.reader.clone() };
+            let is_paused = self.partition.append_pause.try_read().is_err();
+            let _permit =
+                if is_paused { None } else { Some(self.partition.admit(Work::Index, 0).await) };
+            let reader = BatchReader { disk: WorkClass::Index, ..self.partition.reader.clone() };
             let run = reader.read(base_offset, view.stable_offset, limits::SCANNED_BYTES_AT_ONCE);
             let run = run.await.inspect_err(|failure| log(failure)).ok()?;
-            let batches =
-                self.hide_aborted(run.bytes).await.inspect_err(|failure| log(failure)).ok()?;
+            let batches = self
+                .partition
+                .transactions()
+                .hide_aborted(run.bytes)
+                .await
+                .inspect_err(|failure| log(failure))
+                .ok()?;
             command = scan::visit(quipu_batch::split(batches).flatten().collect(), command).await;
         }
         if command.end() == view.keys_end {
             return None;
         }
-        self.activity.touch();
-        let proposed =
-            self.raft.execute(command.encode(), Instant::now() + limits::PROPOSAL_TIMEOUT);
+        self.partition.activity.touch();
+        let proposed = self
+            .partition
+            .raft
+            .execute(command.encode(), Instant::now() + limits::PROPOSAL_TIMEOUT);
         proposed.await.inspect_err(|failure| log(failure)).ok().map(drop)
     }
 }

@@ -6,11 +6,12 @@
 use node_core::partition::KeyHash;
 use tokio::time::Instant;
 
+use super::KeyQuery;
 use super::back_pointers::{BackPointers, RecordRef};
 use super::barrier::{Level, ReadError};
 use super::machine::PartitionView;
 use super::read::BatchReadError;
-use super::{KeyQuery, Partition};
+use crate::Keys;
 
 /// Why a key lacks its records up to a version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,26 +24,29 @@ pub enum ErasedVersion {
     Removed(u64),
 }
 
-impl Partition {
+impl Keys<'_> {
     /// Looks only at the versions above the query's `after_version`.
-    pub async fn erased_version(&self, query: &KeyQuery) -> Result<ErasedVersion, ReadError> {
-        self.barrier(query.level, query.deadline).await?;
+    pub async fn erased_version(self, query: &KeyQuery) -> Result<ErasedVersion, ReadError> {
+        self.partition.barrier(query.level, query.deadline).await?;
         if query.level != Level::Committed {
-            self.wait_for_key(KeyHash::of(&query.key), query.deadline).await?;
+            self.partition
+                .transactions()
+                .wait_for_key(KeyHash::of(&query.key), query.deadline)
+                .await?;
         }
         loop {
             let view = self.view_for_keys(query.may_be_building, query.deadline).await?;
             if view.sealed.is_none() {
                 return Ok(ErasedVersion::None);
             }
-            self.reader.flush_blocks().await?;
-            let mut pointers = BackPointers::of(self, view.sealed_end());
+            self.partition.reader.flush_blocks().await?;
+            let mut pointers = BackPointers::of(self.partition, view.sealed_end());
             let found = pointers.fetching(query.deadline, |pointers| find(pointers, &view, query));
             let found = found.await;
-            self.ensure_open()?;
+            self.partition.ensure_open()?;
             // A record that was removed during the walk may look like an erased one.
             let is_outdated = matches!(found, Err(_) | Ok(ErasedVersion::Removed(_)))
-                && self.view().has_removed_since(&view);
+                && self.partition.view().has_removed_since(&view);
             match found {
                 _ if is_outdated && Instant::now() < query.deadline => {}
                 Ok(_) if is_outdated => return Ok(ErasedVersion::None),

@@ -152,7 +152,7 @@ impl Partition {
             let cut = plan.next_offset < end || plan.is_sealed;
             if !cut && end < view.high_watermark && std::mem::take(&mut awaits_markers) {
                 let until = Instant::now() + limits::MARKER_WAIT;
-                drop(self.wait_until_stable(view.high_watermark, until).await);
+                drop(self.transactions().wait_until_stable(view.high_watermark, until).await);
                 continue;
             }
             let enough = plan.bytes > 0 && (cut || plan.bytes >= query.bytes_min);
@@ -161,9 +161,14 @@ impl Partition {
                 let (mut aborted, has_aborted) = (Vec::new(), query.offset < view.aborted_end);
                 if query.isolation != Isolation::Native {
                     let lists = has_aborted && query.isolation == Isolation::ReadCommitted;
-                    aborted = self.resolve_atomic(&mut run, lists).await.map_err(failure)?;
+                    aborted = self
+                        .transactions()
+                        .resolve_atomic(&mut run, lists)
+                        .await
+                        .map_err(failure)?;
                 } else if has_aborted {
-                    run.bytes = self.hide_aborted(run.bytes).await.map_err(failure)?;
+                    run.bytes =
+                        self.transactions().hide_aborted(run.bytes).await.map_err(failure)?;
                 }
                 if !run.bytes.is_empty() {
                     self.ensure_open()?;
@@ -291,7 +296,9 @@ impl Partition {
             || (query.isolation == Isolation::ReadUncommitted && is_by_time);
         if ends_early && is_by_time {
             // A consumer that is told of no record goes to the end, past those that were held back.
-            self.wait_for_atomic_appends(query.deadline.min(query.search_until)).await?;
+            self.transactions()
+                .wait_for_atomic_appends(query.deadline.min(query.search_until))
+                .await?;
         }
         loop {
             let mut view = self.view();

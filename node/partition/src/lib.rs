@@ -2,7 +2,7 @@
 //!
 //! - `append`, `entry_builder`: combine queued appends into Raft entries.
 //! - `barrier`: read consistency levels; `fetch`: reads with long polling.
-//! - `read`, `index`: offset → entry → batches.
+//! - `location`: where an offset is. `read`, `index`: offset → entry → batches.
 //! - `read_key`, `list_keys`, `erased_version`, `back_pointers`, `entry_cache`: reads by key.
 //! - `key_store`: the rows of keys and ids; `pages` sends them to a new replica; `backfill` adds
 //!   the keys of older records.
@@ -40,6 +40,7 @@ pub mod findings;
 mod index;
 mod key_store;
 mod list_keys;
+mod location;
 mod machine;
 mod memory;
 mod misplaced;
@@ -72,7 +73,7 @@ pub use append::{AppendError, Appended, Appender, NewAppend, Ticket};
 pub use back_pointers::RecordRef;
 pub use barrier::{Level, ReadError};
 pub use blocks::LostSegments;
-pub use cleaner::{CleanError, CleanPolicy, PassKind};
+pub use cleaner::{CleanError, CleanPolicy, Cleaner, PassKind};
 pub use entry_cache::EntryCache;
 pub use erased_version::ErasedVersion;
 pub use event_rules::EventRules;
@@ -133,7 +134,25 @@ pub struct Partition {
     known_times: Mutex<time_search::KnownTimes>,
     time_bounds: time_bounds::TimeBounds,
     misplaced: misplaced::MisplacedKeys,
-    cleaner: cleaner::Cleaner,
+    cleaner: cleaner::CleanerState,
+}
+
+/// A partition's reads by key, and its key index.
+#[derive(Clone, Copy)]
+pub struct Keys<'a> {
+    partition: &'a Partition,
+}
+
+/// A partition's filtered reads, and its index of event ids and links.
+#[derive(Clone, Copy)]
+pub struct Events<'a> {
+    partition: &'a Partition,
+}
+
+/// The open and the aborted transactions of a partition.
+#[derive(Clone, Copy)]
+pub struct Transactions<'a> {
+    partition: &'a Partition,
 }
 
 /// The arguments of [`Partition::new`].
@@ -176,7 +195,7 @@ impl Partition {
             event_rules: watch::Sender::default(),
             ages,
             misplaced,
-            cleaner: cleaner::Cleaner::default(),
+            cleaner: cleaner::CleanerState::default(),
             known_times: Mutex::default(),
             time_bounds: time_bounds::TimeBounds::default(),
         }
@@ -192,6 +211,22 @@ impl Partition {
 
     pub fn raft(&self) -> &Arc<RaftGroup> {
         &self.raft
+    }
+
+    pub fn cleaner(self: &Arc<Self>) -> Cleaner<'_> {
+        Cleaner { partition: self }
+    }
+
+    pub fn keys(&self) -> Keys<'_> {
+        Keys { partition: self }
+    }
+
+    pub fn transactions(&self) -> Transactions<'_> {
+        Transactions { partition: self }
+    }
+
+    pub fn events(&self) -> Events<'_> {
+        Events { partition: self }
     }
 
     /// What this replica has applied so far.
@@ -242,6 +277,18 @@ impl Partition {
             self.raft.snapshot().await;
             self.raft.purge().await;
         }
+    }
+
+    /// The entries below may be purged. A gap in the backup is better than a full disk.
+    fn purgeable_end(&self) -> u64 {
+        let is_disk_low = self.context.linearizer.liveness.any_disk_low();
+        if is_disk_low { u64::MAX } else { self.context.archive.purgeable_end(self.group()) }
+    }
+
+    /// The last erasure whose records this replica has deleted from its store.
+    pub fn removed_erasure_id(&self) -> u64 {
+        let id = self.view().cleaned_erasure_id();
+        if self.unpurged().is_none() { id } else { 0 }
     }
 
     /// The last entry before the log start, unless it is purged.

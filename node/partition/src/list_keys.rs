@@ -12,7 +12,8 @@ use tokio::time::Instant;
 
 use super::back_pointers::BackPointers;
 use super::scan::{self, Visitor};
-use super::{BatchReadError, Level, Partition, PartitionView, ReadError, Reservation};
+use super::{BatchReadError, Level, PartitionView, ReadError, Reservation};
+use crate::Keys;
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
@@ -56,16 +57,19 @@ struct KeyCopier {
     decoded_bytes: usize,
 }
 
-impl Partition {
+impl Keys<'_> {
     /// Reads one page of keys, which may be empty although more follow.
     pub async fn list_keys(
-        &self,
+        self,
         query: KeyListQuery,
         memory: &mut Reservation,
     ) -> Result<KeyList, ReadError> {
-        self.barrier(query.level, query.deadline).await?;
+        self.partition.barrier(query.level, query.deadline).await?;
         if query.level != Level::Committed {
-            self.wait_until_stable(self.view().high_watermark, query.deadline).await?;
+            self.partition
+                .transactions()
+                .wait_until_stable(self.partition.view().high_watermark, query.deadline)
+                .await?;
         }
         loop {
             let view = self.view_for_keys(query.may_be_building, query.deadline).await?;
@@ -80,10 +84,10 @@ impl Partition {
                 });
             }
             let listed = self.list_keys_from(cursor, query.keys_max, &view, memory).await;
-            self.ensure_open()?;
+            self.partition.ensure_open()?;
             // Otherwise a record was deleted during the read.
             if listed.is_ok()
-                || !self.view().has_removed_since(&view)
+                || !self.partition.view().has_removed_since(&view)
                 || Instant::now() >= query.deadline
             {
                 return Ok(listed?);
@@ -93,17 +97,17 @@ impl Partition {
     }
 
     async fn list_keys_from(
-        &self,
+        self,
         cursor: KeyListCursor,
         keys_max: usize,
         view: &PartitionView,
         memory: &mut Reservation,
     ) -> Result<KeyList, BatchReadError> {
-        self.reader.flush_blocks().await?;
+        self.partition.reader.flush_blocks().await?;
         let end = view.stable_offset;
         let [mut pointers, mut earlier] =
-            [(); 2].map(|()| BackPointers::of(self, view.sealed_end()));
-        let erased = view.sealed.as_ref().map(|sealed| sealed.erased.clone()).unwrap_or_default();
+            [(); 2].map(|()| BackPointers::of(self.partition, view.sealed_end()));
+        let erased = view.erased_keys();
         // Records that are the first of their key only if the one at this offset is erased.
         let mut doubtful = BTreeMap::new();
         let mut copier = KeyCopier::default();
@@ -137,7 +141,7 @@ impl Partition {
         loop {
             match run_in_place(WorkClass::Client, &mut find_first_records).await {
                 Err(BatchReadError::NotFetched(segment)) if fetches.next().is_some() => {
-                    Box::pin(self.reader.fetch_index(&segment)).await?;
+                    Box::pin(self.partition.reader.fetch_index(&segment)).await?;
                 }
                 // The page ends here.
                 Err(BatchReadError::NotFetched(_)) => break,
@@ -145,12 +149,12 @@ impl Partition {
             }
         }
         while !copier.is_full() {
-            let mut batches = self.batches_at(&copier.wanted, usize::MAX, memory).await?;
+            let mut batches = self.partition.batches_at(&copier.wanted, usize::MAX, memory).await?;
             if batches.is_empty() {
                 break;
             }
             for batch in &mut batches {
-                *batch = self.hide_aborted(batch.clone()).await?;
+                *batch = self.partition.transactions().hide_aborted(batch.clone()).await?;
             }
             copier = scan::visit(batches, copier).await;
             memory.resize(copier.bytes.max(1));

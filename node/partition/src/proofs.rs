@@ -71,7 +71,7 @@ impl Partition {
         let mut proof =
             Proof { head: Head { size, root, ..Head::default() }, event: None, extends: None };
         if let Some(offset) = query.offset {
-            let erased = view.sealed.as_ref().map(|it| it.erased.clone()).unwrap_or_default();
+            let erased = view.erased_keys();
             let Replayed { nodes, records, .. } = self.reader.replay_at(offset).await?;
             let found = records.into_iter().find(|(record, _)| record.offset == offset);
             let found = found.filter(|(it, _)| !erased.hides_decoded(it));
@@ -84,7 +84,7 @@ impl Partition {
             if since > size {
                 return Err(ProveError::NoHead { size: since });
             } else if (1..size).contains(&since) {
-                if view.sealed.as_ref().is_some_and(|sealed| since < sealed.offsets.start) {
+                if since < view.block_offsets().start {
                     return Err(out_of_range(since).into());
                 }
                 let Replayed { nodes, heads, .. } = self.reader.replay_at(since).await?;
@@ -100,9 +100,7 @@ impl Partition {
 
     /// Has the cleaner seal the records below `end`, and returns the tree that has them.
     async fn tree_up_to(&self, end: u64, deadline: Instant) -> Result<Frontier, ProveError> {
-        let tree = |view: &PartitionView| {
-            view.sealed.as_ref().and_then(|it| it.frontier.clone()).unwrap_or_default()
-        };
+        let tree = |view: &PartitionView| view.tree();
         if self.cleaner.wanted_end.fetch_max(end, Ordering::Relaxed) < end {
             self.context.seal_now.notify_one();
         }

@@ -20,6 +20,7 @@ pub(super) use self::scattered::Tier;
 use super::index::{IndexError, OffsetIndex};
 use super::memory::{NoMemoryError, Reservation};
 use super::{PartitionContext, PartitionShared, scan};
+use crate::location::Location;
 use node_raft::{GroupLog, LogCommandBytes};
 use node_runtime::admission::Flow;
 use node_runtime::env::{WorkClass, run_in_place};
@@ -196,7 +197,7 @@ impl BatchReader {
             return Ok(Plan::new(wanted, Vec::new()));
         }
         let mut records = Vec::new();
-        if offset >= self.shared.view.borrow().sealed_end() {
+        if self.locate(offset) == Location::Log {
             records = self.index.run_from(self.disk, offset, bytes_max).await?;
         }
         // AFTER the index was read, whose records are deleted some time after they are sealed.
@@ -205,12 +206,12 @@ impl BatchReader {
         if view.awaits_entries {
             return Err(BatchReadError::Record { offset, reason: "the replica is catching up" });
         }
-        let erased = sealed.erased.ends().any(|end| offset < end).then(|| sealed.erased.clone());
-        if offset >= view.sealed_end() {
+        let erased = view.may_hide(offset).then(|| view.erased_keys());
+        let Location::Blocks { end: blocks_end } = view.locate(offset) else {
             return Ok(Plan { erased, ..Plan::new(wanted, records) });
-        }
+        };
         let bytes = usize::try_from(sealed.bytes).unwrap_or(usize::MAX).min(bytes_max).max(1);
-        let next_offset = end.min(view.sealed_end());
+        let next_offset = end.min(blocks_end);
         Ok(Plan { is_sealed: true, erased, bytes, next_offset, ..Plan::new(wanted, Vec::new()) })
     }
 
@@ -269,7 +270,7 @@ impl BatchReader {
         let from_log = if plan.is_sealed { None } else { Some(self.load_entries(plan).await) };
         let sealed_end = || self.shared.view.borrow().sealed_end();
         // The entries may have been sealed and purged since they were planned.
-        let run = match from_log.filter(|run| run.is_ok() || offset >= sealed_end()) {
+        let run = match from_log.filter(|run| run.is_ok() || self.locate(offset) == Location::Log) {
             Some(run) => run?,
             None => Box::pin(self.read_blocks(offset..end.min(sealed_end()), bytes_max)).await?,
         };

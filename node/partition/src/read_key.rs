@@ -17,13 +17,13 @@ use quipu_batch::{
 };
 use tokio::time::Instant;
 
-use super::Partition;
 use super::back_pointers::{BackPointers, RecordRef};
 use super::barrier::{Level, ReadError};
 use super::machine::PartitionView;
 use super::memory::Reservation;
 use super::read::BatchReadError;
 use super::scan::{self, Visitor};
+use crate::Keys;
 use node_runtime::limits;
 
 const NOT_IN_BATCH: &str = "its batch does not have it";
@@ -85,17 +85,20 @@ pub enum KeyReadError {
     Read(#[from] BatchReadError),
 }
 
-impl Partition {
+impl Keys<'_> {
     /// Reads the records of one key, in the order of their versions and without a gap.
     pub async fn read_key(
-        &self,
+        self,
         query: KeyQuery,
         memory: &mut Reservation,
     ) -> Result<KeyRead, ReadError> {
-        let mut early = zoo::is(Bug::KeyReadBeforeBarrier).then(|| self.view());
-        let staleness = self.barrier(query.level, query.deadline).await?;
+        let mut early = zoo::is(Bug::KeyReadBeforeBarrier).then(|| self.partition.view());
+        let staleness = self.partition.barrier(query.level, query.deadline).await?;
         if query.level != Level::Committed {
-            self.wait_for_key(KeyHash::of(&query.key), query.deadline).await?;
+            self.partition
+                .transactions()
+                .wait_for_key(KeyHash::of(&query.key), query.deadline)
+                .await?;
         }
         loop {
             // Take the view BEFORE the key lookup, so that the lookup covers all of it.
@@ -109,9 +112,9 @@ impl Partition {
             }
             let read = self.read_key_in(&view, &query, memory).await;
             memory.resize(read.as_ref().map_or(0, |read| read.record_set.len()));
-            self.ensure_open()?;
+            self.partition.ensure_open()?;
             if let Err(KeyReadError::Read(_)) = &read
-                && self.view().has_removed_since(&view)
+                && self.partition.view().has_removed_since(&view)
                 && Instant::now() < query.deadline
             {
                 // A record was deleted after the lookup.
@@ -126,7 +129,7 @@ impl Partition {
 
     /// Tells a caller's wrong cursor from a damaged index. It walks from the key's newest record,
     /// so it runs only after a read has failed.
-    async fn check_cursor(&self, view: &PartitionView, query: &KeyQuery) -> Result<(), ReadError> {
+    async fn check_cursor(self, view: &PartitionView, query: &KeyQuery) -> Result<(), ReadError> {
         let Some(Backward { before: Some(cursor), .. }) = query.backward else { return Ok(()) };
         let least = RecordRef { offset: view.log_start, ..cursor };
         let check = |pointers: &mut BackPointers<'_>| -> Result<bool, BatchReadError> {
@@ -134,7 +137,10 @@ impl Partition {
             let Some((newest, skip_point)) = newest else { return Ok(false) };
             Ok(pointers.lowest(newest, skip_point, least)? == cursor)
         };
-        match BackPointers::of(self, view.sealed_end()).fetching(query.deadline, check).await? {
+        match BackPointers::of(self.partition, view.sealed_end())
+            .fetching(query.deadline, check)
+            .await?
+        {
             true => Ok(()),
             false => Err(ReadError::WrongCursor { version: cursor.version, offset: cursor.offset }),
         }
@@ -142,28 +148,28 @@ impl Partition {
 
     /// A view in which the keys of all records are indexed.
     pub(super) async fn view_for_keys(
-        &self,
+        self,
         may_be_building: bool,
         deadline: Instant,
     ) -> Result<PartitionView, ReadError> {
         if !may_be_building {
-            return Ok(self.view());
+            return Ok(self.partition.view());
         }
         self.wait_for_key_index(deadline).await;
-        let view = self.view();
+        let view = self.partition.view();
         let offsets = view.keys_end..view.high_watermark;
         if offsets.is_empty() { Ok(view) } else { Err(ReadError::KeyIndexBehind { offsets }) }
     }
 
     async fn read_key_in(
-        &self,
+        self,
         view: &PartitionView,
         query: &KeyQuery,
         memory: &mut Reservation,
     ) -> Result<KeyRead, KeyReadError> {
         let mut log_start = view.log_start;
         if let Some(sealed) = &view.sealed {
-            self.reader.flush_blocks().await?;
+            self.partition.reader.flush_blocks().await?;
             log_start = log_start.max(sealed.erased.end_of(Some(&query.key)));
         }
         let wanted = Wanted {
@@ -176,14 +182,15 @@ impl Partition {
         let mut find_and_read = |pointers: &mut BackPointers<'_>| {
             let (version, record_refs) = wanted.find(pointers)?;
             let offsets = record_refs.iter().rev().map(|record_ref| record_ref.offset);
-            let batches = self.local_batches_at(offsets, pointers.tier(), query.bytes_max, memory);
+            let batches =
+                self.partition.local_batches_at(offsets, pointers.tier(), query.bytes_max, memory);
             Ok::<_, KeyReadError>((version, record_refs, batches))
         };
         let (version, mut record_refs, mut batches) =
-            match find_and_read(&mut BackPointers::cached(self, view.sealed_end())) {
+            match find_and_read(&mut BackPointers::cached(self.partition, view.sealed_end())) {
                 Ok(found) => found,
                 Err(_) => {
-                    let mut pointers = BackPointers::of(self, view.sealed_end());
+                    let mut pointers = BackPointers::of(self.partition, view.sealed_end());
                     pointers.fetching(query.deadline, find_and_read).await?
                 }
             };
@@ -216,7 +223,7 @@ impl Partition {
     /// Copies as many of the oldest records as fit into one batch, and returns their offsets too.
     /// `batches` are those of the oldest records that have been read already.
     async fn extract(
-        &self,
+        self,
         query: &KeyQuery,
         record_refs: &[RecordRef],
         mut batches: VecDeque<Bytes>,
@@ -234,7 +241,7 @@ impl Partition {
         };
         while extractor.end.is_none() && !extractor.wanted.is_empty() {
             if batches.is_empty() {
-                batches = self.batches_at(&extractor.wanted, bytes_max, memory).await?;
+                batches = self.partition.batches_at(&extractor.wanted, bytes_max, memory).await?;
             }
             if batches.is_empty() {
                 break;

@@ -102,7 +102,7 @@ impl Partition {
         if block.index.has_tree() {
             let Replayed { before, after, .. } =
                 run_blocking(WorkClass::Upkeep, move || Replayed::of(&block)).await?;
-            let head = self.view().sealed.and_then(|it| it.frontier.clone()).unwrap_or_default();
+            let head = self.view().tree();
             let differ =
                 |one: &Frontier, other: &Frontier| one.size() == other.size() && one != other;
             if differ(tree, &before) || differ(&after, &head) {

@@ -4,12 +4,13 @@ use bytes::Bytes;
 use quipu_batch::{BatchHeader, Record, RecordView};
 use quipu_cel::{Filter, Outcome};
 
+use super::EventRules;
 use super::barrier::ReadError;
 use super::fetch::{FetchQuery, Fetched};
 use super::memory::Reservation;
 use super::read::BatchReadError;
 use super::time_bounds::TimeBounds;
-use super::{EventRules, Partition};
+use crate::Events;
 use node_core::cause::Cause;
 use node_runtime::admission::Work;
 use node_runtime::env::{WorkClass, run_in_place};
@@ -94,10 +95,10 @@ impl PickedRecords {
     }
 }
 
-impl Partition {
+impl Events<'_> {
     /// Fetches and filters records until the response is full or the cost limit is reached.
     pub async fn select(
-        &self,
+        self,
         query: FetchQuery,
         filter: &Filter,
         partition: u32,
@@ -105,9 +106,9 @@ impl Partition {
     ) -> Result<Selected, ReadError> {
         let at_once = limits::SCANNED_BYTES_AT_ONCE;
         let mut fetched =
-            self.fetch_within(FetchQuery { bytes_max: at_once, ..query }, memory).await?;
-        let rules = &self.event_rules();
-        let time_bounds = filter.reads_timestamps().then_some(&self.time_bounds);
+            self.partition.fetch_within(FetchQuery { bytes_max: at_once, ..query }, memory).await?;
+        let rules = &self.partition.event_rules();
+        let time_bounds = filter.reads_timestamps().then_some(&self.partition.time_bounds);
         time_bounds.inspect(|bounds| bounds.trim(fetched.log_start));
         let mut scan = FilterScan {
             filter,
@@ -126,8 +127,11 @@ impl Partition {
         let mut is_validated = fetched.is_validated;
         while !batches.is_empty() {
             let is_bulk = batches.len() >= limits::BULK_READ_BYTES_MIN;
-            let permit =
-                if is_bulk { Some(self.admit(Work::Filter, batches.len()).await) } else { None };
+            let permit = if is_bulk {
+                Some(self.partition.admit(Work::Filter, batches.len()).await)
+            } else {
+                None
+            };
             let mut scanned =
                 run_in_place(WorkClass::Filter, || scan.scan_batches(batches, is_validated)).await;
             drop(permit);
@@ -147,12 +151,14 @@ impl Partition {
             // waiting for memory.
             memory.resize(scan.picking.bytes.max(1));
             let rest = scan.next_offset..fetched.stable_offset;
-            let run = self.reader.read_within(rest, at_once, memory).await.unwrap_or_default();
+            let run =
+                self.partition.reader.read_within(rest, at_once, memory).await.unwrap_or_default();
             is_validated = run.is_validated;
-            batches = self.hide_aborted(run.bytes).await.unwrap_or_default();
+            batches =
+                self.partition.transactions().hide_aborted(run.bytes).await.unwrap_or_default();
         }
         memory.resize(scan.picking.bytes);
-        self.ensure_open()?;
+        self.partition.ensure_open()?;
         fetched.next_offset = scan.next_offset;
         Ok(Selected { picking: scan.picking, fetched, left_out: scan.left_out })
     }

@@ -177,7 +177,7 @@ impl TimeSearch<'_> {
         let mut plan = reader.for_load(self.memory).plan(start..end, bytes_max).await?;
         plan.finds_atomic = true;
         let mut run = reader.load_within(plan, self.memory).await?;
-        self.partition.resolve_atomic(&mut run, false).await?;
+        self.partition.transactions().resolve_atomic(&mut run, false).await?;
         if run.is_validated {
             let mut known = self.known();
             known.validated_from = Some(known.validated_from.map_or(start, |from| from.min(start)));

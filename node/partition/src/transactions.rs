@@ -10,27 +10,28 @@ use parking_lot::MutexGuard;
 use quipu_batch::BatchHeader;
 use tokio::time::{Instant, timeout_at};
 
-use super::{AppendError, NewAppend, Partition, ReadError};
+use super::{AppendError, NewAppend, ReadError};
+use crate::Transactions;
 use node_runtime::limits;
 
-impl Partition {
+impl<'a> Transactions<'a> {
     /// The open transactions as of the current view. Don't take a view while holding this.
-    pub fn open_transactions(&self) -> MutexGuard<'_, OpenTransactions> {
-        self.shared.open.lock()
+    pub fn open_transactions(self) -> MutexGuard<'a, OpenTransactions> {
+        self.partition.shared.open.lock()
     }
 
     /// Idempotent.
     pub async fn write_marker(
-        &self,
+        self,
         transaction: Transaction,
         decision: Decision,
         deadline: Instant,
     ) -> Result<(), AppendError> {
-        let now_ms = self.context.clock.now_ms();
+        let now_ms = self.partition.context.clock.now_ms();
         let AppendBatch { bytes, keys, ids, on_disk, step, .. } =
-            marker_batch(&self.config.borrow(), transaction, decision, now_ms);
+            marker_batch(&self.partition.config.borrow(), transaction, decision, now_ms);
         let marker = NewAppend { keys, ids, on_disk, step, ..NewAppend::plain(bytes, deadline) };
-        match self.enqueue(marker).await?.answer().await {
+        match self.partition.enqueue(marker).await?.answer().await {
             Ok(_) | Err(AppendError::TransactionEnded) => Ok(()),
             Err(failure) => Err(failure),
         }
@@ -38,7 +39,7 @@ impl Partition {
 
     /// Keeps a batch that apply would refuse out of the queue, which the marker needs.
     pub(super) async fn wait_for_locks(
-        &self,
+        self,
         batch: &AppendBatch,
         waits_for_others: bool,
         deadline: Instant,
@@ -69,7 +70,7 @@ impl Partition {
 
     /// Waits for the transaction that has locked a key: its commit may be acknowledged already.
     pub(super) async fn wait_for_key(
-        &self,
+        self,
         key: KeyHash,
         deadline: Instant,
     ) -> Result<(), ReadError> {
@@ -79,7 +80,7 @@ impl Partition {
 
     /// Waits until a batch of the log is in no open transaction.
     pub(super) async fn wait_for_batch(
-        &self,
+        self,
         batch: &[u8],
         deadline: Instant,
     ) -> Result<(), ReadError> {
@@ -92,7 +93,7 @@ impl Partition {
     }
 
     /// Waits for the markers of the atomic appends that have records now.
-    pub(super) async fn wait_for_atomic_appends(&self, deadline: Instant) -> Result<(), ReadError> {
+    pub(super) async fn wait_for_atomic_appends(self, deadline: Instant) -> Result<(), ReadError> {
         let atomic = Vec::from_iter(self.open_transactions().iter().filter_map(|open| {
             let is_awaited = open.transaction.id.is_none() && open.base_offset.is_some();
             is_awaited.then(|| open.transaction.clone())
@@ -104,7 +105,7 @@ impl Partition {
     }
 
     async fn wait_for(
-        &self,
+        self,
         holder: Option<Transaction>,
         deadline: Instant,
     ) -> Result<(), ReadError> {
@@ -118,11 +119,11 @@ impl Partition {
 
     /// Waits until no record below `offset` is in an open transaction.
     pub(super) async fn wait_until_stable(
-        &self,
+        self,
         offset: u64,
         deadline: Instant,
     ) -> Result<(), ReadError> {
-        let mut views = self.shared.view.subscribe();
+        let mut views = self.partition.shared.view.subscribe();
         let is_stable =
             timeout_at(deadline, views.wait_for(|view| view.stable_offset >= offset)).await.is_ok();
         match self.open_transactions().oldest() {
@@ -133,8 +134,8 @@ impl Partition {
         }
     }
 
-    pub async fn ends_by(&self, transaction: &Transaction, deadline: Instant) -> bool {
-        let mut views = self.shared.view.subscribe();
+    pub async fn ends_by(self, transaction: &Transaction, deadline: Instant) -> bool {
+        let mut views = self.partition.shared.view.subscribe();
         let ended = views.wait_for(|_| !self.open_transactions().contains(transaction));
         timeout_at(deadline, ended).await.is_ok()
     }

@@ -33,7 +33,7 @@ impl Partition {
         if before <= log_start {
             return Ok(log_start);
         }
-        self.wait_until_stable(before, deadline).await?;
+        self.transactions().wait_until_stable(before, deadline).await?;
         let time = self.stamp(self.context.clock.now_ms());
         let command = LogCommand::Trim(Trim { time, before }).encode();
         self.activity.touch();

@@ -209,7 +209,7 @@ impl AppendRequest {
             conditional = (!keys.conditions.is_empty()).then(|| batch.clone());
             // From the arrival, so that the batches of one request don't wait one after the other.
             let until = deadline.min(arrived + limits::KEY_INDEX_WAIT);
-            target.partition.wait_for_key_index(until).boxed().await;
+            target.partition.keys().wait_for_key_index(until).boxed().await;
         }
         let any_sequence = turn.is_some_and(|turn| target.takes_any_sequence(turn));
         let append = NewAppend {

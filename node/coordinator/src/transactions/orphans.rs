@@ -80,7 +80,13 @@ impl Orphans {
             let group = replica.local_replica().group;
             let mut open = Vec::new();
             if let Some(partition) = replica.partition() {
-                open.extend(partition.open_transactions().iter().map(|it| it.transaction.clone()));
+                open.extend(
+                    partition
+                        .transactions()
+                        .open_transactions()
+                        .iter()
+                        .map(|it| it.transaction.clone()),
+                );
             } else if let Some(table) = replica.groups() {
                 open.extend(table.read().pending_commits().iter().map(|it| it.transaction.clone()));
                 if !table.read().transactions().active().is_empty() {

@@ -149,7 +149,7 @@ impl BatchReader {
     /// Waits until the store has the blocks that apply has made so far.
     pub(super) async fn flush_blocks(&self) -> Result<(), BatchReadError> {
         let store = &self.shared.blocks;
-        let generation = self.shared.view.borrow().sealed.as_ref().map_or(0, |it| it.generation);
+        let generation = self.shared.view.borrow().generation();
         if store.stored.load(Ordering::Acquire) < generation {
             let written = self.log.write_unsynced(WriteBatch::new()).await;
             written.or(Err(BatchReadError::Closed))?;
@@ -173,7 +173,7 @@ impl BatchReader {
         offset: u64,
         access: Access,
     ) -> Result<Block, BatchReadError> {
-        let generation = self.shared.view.borrow().sealed.as_ref().map_or(0, |it| it.generation);
+        let generation = self.shared.view.borrow().generation();
         match self.with_blocks(move |store| store.block_at(offset)).await? {
             Ok(Placed::Local(block)) => Ok(block),
             Ok(Placed::Remote(segment)) => {

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use crate::archive::Access;
 use crate::index::IndexError;
+use crate::location::Location;
 use crate::{BatchReadError, BatchReader, Partition};
 use node_runtime::env::WorkClass;
 use node_runtime::limits;
@@ -31,14 +32,6 @@ impl Partition {
 }
 
 impl BatchReader {
-    /// What covers `offset`.
-    pub(crate) async fn placed_at(
-        &self,
-        offset: u64,
-    ) -> Result<Placed<BlockIndex>, BatchReadError> {
-        self.with_blocks(move |store| store.placed_at(offset)).await
-    }
-
     pub(crate) async fn fetch_index(
         &self,
         segment: &RemoteSegment,
@@ -56,7 +49,7 @@ impl BatchReader {
             self.patiently(segment, self.context.archive.block(segment, offset, access)).await?;
         let next = segment.offsets.end;
         if wants_next
-            && next < self.shared.view.borrow().sealed_end()
+            && self.locate(next) != Location::Log
             && let Ok(Placed::Remote(segment)) = self.placed_at(next).await
         {
             let archive = self.context.archive.clone();
@@ -70,8 +63,9 @@ impl BatchReader {
 
     /// Begins to fetch the blocks at some of these offsets, so that their requests overlap.
     pub(crate) async fn prefetch(&self, offsets: impl Iterator<Item = u64>) {
-        let end = self.shared.view.borrow().sealed_end();
-        let offsets = offsets.take(limits::REMOTE_BLOCKS_AT_ONCE).filter(|offset| *offset < end);
+        let offsets = offsets
+            .take(limits::REMOTE_BLOCKS_AT_ONCE)
+            .filter(|offset| self.locate(*offset) != Location::Log);
         let offsets = Vec::from_iter(offsets);
         let find = move |store: &super::BlockStore| {
             offsets

@@ -79,7 +79,7 @@ impl CleanError {
 
 /// What a replica remembers between passes.
 #[derive(Default)]
-pub(super) struct Cleaner {
+pub(super) struct CleanerState {
     /// Locked during a pass. Has the checkpoint of one that waits for a transaction to end.
     begun: tokio::sync::Mutex<Option<Box<Begun>>>,
     /// Of the last pass, with the time for the next one.
@@ -98,87 +98,88 @@ struct Begun {
     erasure_id: u64,
 }
 
-impl Partition {
+/// Seals, compacts, erases and uploads the records of a partition that this node leads.
+#[derive(Clone, Copy)]
+pub struct Cleaner<'a> {
+    pub(crate) partition: &'a Arc<Partition>,
+}
+
+impl Cleaner<'_> {
     /// Hides the records that these keys have so far. The erasures' ids must ascend.
-    pub async fn hide(
-        &self,
-        topic: TopicId,
-        keys: Vec<(u64, KeyDigest)>,
-    ) -> Result<(), CleanError> {
+    pub async fn hide(self, topic: TopicId, keys: Vec<(u64, KeyDigest)>) -> Result<(), CleanError> {
         self.propose_clean(0, CleanStep::Erase { topic, keys }).await.map(drop)
     }
 
     /// Runs one pass, unless another one runs.
-    pub async fn clean(
-        self: &Arc<Self>,
-        kind: PassKind,
-        policy: &CleanPolicy,
-    ) -> Result<(), CleanError> {
-        let Ok(mut begun) = self.cleaner.begun.try_lock() else { return Ok(()) };
+    pub async fn clean(self, kind: PassKind, policy: &CleanPolicy) -> Result<(), CleanError> {
+        let Ok(mut begun) = self.partition.cleaner.begun.try_lock() else { return Ok(()) };
         let began = Instant::now();
-        let result = Box::pin(pass::run(self, kind, policy, &mut begun)).await;
+        let result = Box::pin(pass::run(self.partition, kind, policy, &mut begun)).await;
         self.note_pass(&result, began);
-        result.inspect(|()| _ = self.context.metrics.cleaner_passes.inc())
+        result.inspect(|()| _ = self.partition.context.metrics.cleaner_passes.inc())
     }
 
     /// Whether the last pass has failed too recently for another.
-    pub fn is_pausing(&self) -> bool {
-        self.cleaner.failure.lock().as_ref().is_some_and(|it| Instant::now() < it.1)
+    pub fn is_pausing(self) -> bool {
+        self.partition.cleaner.failure.lock().as_ref().is_some_and(|it| Instant::now() < it.1)
     }
 
     /// Takes the result of all that the cleaner does for this partition in one turn.
-    pub fn note_turn(&self, result: &Result<(), CleanError>) {
+    pub fn note_turn(self, result: &Result<(), CleanError>) {
         match result {
-            Ok(()) => *self.cleaner.store_failure.lock() = None,
+            Ok(()) => *self.partition.cleaner.store_failure.lock() = None,
             Err(error @ (CleanError::Store(_) | CleanError::Object(_))) => {
-                *self.cleaner.store_failure.lock() = Some(error.to_string().into());
+                *self.partition.cleaner.store_failure.lock() = Some(error.to_string().into());
             }
             Err(_) => {}
         }
     }
 
     /// Why its segments are not uploaded or not confirmed.
-    pub fn store_failure(&self) -> Option<String> {
-        self.cleaner.store_failure.lock().as_deref().map(str::to_owned)
+    pub fn store_failure(self) -> Option<String> {
+        self.partition.cleaner.store_failure.lock().as_deref().map(str::to_owned)
     }
 
-    fn note_pass(&self, result: &Result<(), CleanError>, began: Instant) {
+    fn note_pass(self, result: &Result<(), CleanError>, began: Instant) {
         use CleanError::{Batch, NoSpace, Object, Store};
         let pause = match result {
             Err(Batch(_) | NoSpace | Store(_) | Object(_)) => limits::CLEANER_RETRY_FACTOR,
             _ => 0,
         };
         let again = Instant::now() + began.elapsed() * pause;
-        *self.cleaner.failure.lock() = result.clone().err().map(|error| Box::new((error, again)));
+        *self.partition.cleaner.failure.lock() =
+            result.clone().err().map(|error| Box::new((error, again)));
     }
 
     /// Keeps the blocks as they are until the result is dropped.
-    pub async fn pause_cleaner(&self) -> impl Drop + Send {
-        self.cleaner.begun.lock().await
-    }
-
-    /// The entries below may be purged. A gap in the backup is better than a full disk.
-    pub(super) fn purgeable_end(&self) -> u64 {
-        let is_disk_low = self.context.linearizer.liveness.any_disk_low();
-        if is_disk_low { u64::MAX } else { self.context.archive.purgeable_end(self.group()) }
+    pub async fn pause_cleaner(self) -> impl Drop + Send {
+        self.partition.cleaner.begun.lock().await
     }
 
     /// Why the last pass of this leader has failed.
-    pub fn clean_failure(&self) -> Option<CleanError> {
-        self.cleaner.failure.lock().as_ref().filter(|_| self.leads()).map(|it| it.0.clone())
-    }
-
-    /// The last erasure whose records this replica has deleted from its store.
-    pub fn removed_erasure_id(&self) -> u64 {
-        let id = self.view().sealed.map_or(0, |sealed| sealed.last_pass.erased_id_last);
-        if self.unpurged().is_none() { id } else { 0 }
+    pub fn clean_failure(self) -> Option<CleanError> {
+        self.partition
+            .cleaner
+            .failure
+            .lock()
+            .as_ref()
+            .filter(|_| self.partition.leads())
+            .map(|it| it.0.clone())
     }
 
     /// Returns the index of the step's entry.
-    async fn propose_clean(&self, generation: u64, step: CleanStep) -> Result<u64, CleanError> {
-        let command = Clean { time: self.stamp(self.context.clock.now_ms()), generation, step };
-        self.activity.touch();
-        match self.raft.execute(command.encode(), Instant::now() + limits::PROPOSAL_TIMEOUT).await?
+    async fn propose_clean(self, generation: u64, step: CleanStep) -> Result<u64, CleanError> {
+        let command = Clean {
+            time: self.partition.stamp(self.partition.context.clock.now_ms()),
+            generation,
+            step,
+        };
+        self.partition.activity.touch();
+        match self
+            .partition
+            .raft
+            .execute(command.encode(), Instant::now() + limits::PROPOSAL_TIMEOUT)
+            .await?
         {
             (Applied::Cleaned(true), position) => Ok(position.index),
             _ => Err(CleanError::Overtaken),
@@ -186,18 +187,19 @@ impl Partition {
     }
 
     /// The last entry that no live follower still needs from this leader's log.
-    fn replicated_index(&self) -> u64 {
-        let status = self.raft.status();
-        let is_alive = |node: &NodeUuid| self.context.linearizer.liveness.is_alive(*node);
+    fn replicated_index(self) -> u64 {
+        let status = self.partition.raft.status();
+        let is_alive = |node: &NodeUuid| self.partition.context.linearizer.liveness.is_alive(*node);
         let live =
             status.matched.iter().filter(|(id, _)| status.members.get(id).is_some_and(is_alive));
         live.filter_map(|(_, matched)| *matched).min().unwrap_or(u64::MAX)
     }
 
     /// Fails if `bytes` don't fit on this disk, or any replica's disk has reached its reserve.
-    fn check_space(&self, bytes: u64) -> Result<(), CleanError> {
-        let (status, liveness) = (self.raft.status(), &self.context.linearizer.liveness);
-        let left = self.shared.blocks.space_left();
+    fn check_space(self, bytes: u64) -> Result<(), CleanError> {
+        let (status, liveness) =
+            (self.partition.raft.status(), &self.partition.context.linearizer.liveness);
+        let left = self.partition.shared.blocks.space_left();
         if left < bytes || liveness.disk_low(status.members.values().copied()) {
             return Err(CleanError::NoSpace);
         }
@@ -205,9 +207,9 @@ impl Partition {
     }
 
     /// A transfer would begin again. A full disk is worse, because it stops all appends.
-    fn yield_to_transfer(&self) -> Result<(), CleanError> {
-        let waits = self.raft.purge_limit().is_some();
-        if waits && !self.context.linearizer.liveness.any_disk_low() {
+    fn yield_to_transfer(self) -> Result<(), CleanError> {
+        let waits = self.partition.raft.purge_limit().is_some();
+        if waits && !self.partition.context.linearizer.liveness.any_disk_low() {
             return Err(CleanError::Transfer);
         }
         Ok(())

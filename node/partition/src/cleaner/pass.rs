@@ -79,6 +79,7 @@ pub(super) async fn run(
     if was_full {
         // The pass ends the use of these records in the log, and keeps the segments that it can.
         partition
+            .cleaner()
             .confirm_offsets(view.sealed_end().max(sealed.offsets.start)..sealed.offsets.end)
             .await?;
     }
@@ -88,7 +89,7 @@ pub(super) async fn run(
     let records = compaction.map_or(0, |_| checkpoint.next_offset.saturating_sub(start));
     let mut map = KeyMap::new(start, records).map_err(|_| CleanError::NoMemory)?;
     if let Some(compaction) = compaction {
-        let end = partition.new_records(&view, &sealed, compaction).await?.closed_end;
+        let end = partition.cleaner().new_records(&view, &sealed, compaction).await?.closed_end;
         map = pass.map_keys(map, end.min(checkpoint.next_offset)).await?;
         result.compacted_end = map.offsets.end;
         // Records that this pass does not compact stay in the log, unless an erasure needs them.
@@ -109,7 +110,7 @@ pub(super) async fn run(
         checkpoint =
             *near.filter(|it| it.next_offset < checkpoint.next_offset).unwrap_or(&checkpoint);
     } else if !policy.uploads {
-        partition.check_space(view.unsealed_bytes())?;
+        partition.cleaner().check_space(view.unsealed_bytes())?;
     }
     if was_full {
         (result.compacted_bytes, result.tombstone_ms) = (0, None);
@@ -122,7 +123,7 @@ pub(super) async fn run(
         Rewriter::new(sealed.clone(), policy, map, result, partition.context.clock.now_ms());
     let result = pass.rewrite(Box::new(rewriter), &sealed, checkpoint.next_offset).await?;
     if is_copy {
-        return partition.merge_segments(policy.config.retention_in_force()).await;
+        return partition.cleaner().merge_segments(policy.config.retention_in_force()).await;
     }
     let checkpoint_index = checkpoint.position.index;
     pass.wait_for_followers(checkpoint_index).await;
@@ -143,7 +144,7 @@ pub(super) async fn seal_again(
     let sealed = view.sealed.clone().ok_or(CleanError::Overtaken)?;
     let Range { start, end } = segment.offsets;
     let placed = partition.reader.placed_at(end - 1).await?;
-    if placed != Placed::Remote(segment.clone()) || start.max(view.log_start) < view.sealed_end() {
+    if placed != Placed::Remote(segment.clone()) || !view.log_has_from(start) {
         return Err(CleanError::Overtaken);
     }
     let mut pass = Pass {
@@ -164,11 +165,14 @@ pub(super) async fn seal_again(
 
 /// Makes a checkpoint, or takes that of the last attempt, and waits until no transaction is open
 /// before it.
-async fn begin(partition: &Partition, kept: &mut Option<Box<Begun>>) -> Result<Begun, CleanError> {
-    partition.yield_to_transfer()?;
+async fn begin(
+    partition: &Arc<Partition>,
+    kept: &mut Option<Box<Begun>>,
+) -> Result<Begun, CleanError> {
+    partition.cleaner().yield_to_transfer()?;
     let view = partition.linearizable_view(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
-    let generation = view.sealed.as_ref().map_or(0, |sealed| sealed.generation);
-    let erased_id = view.sealed.as_ref().map_or(0, |sealed| sealed.last_pass.erased_id_last);
+    let generation = view.generation();
+    let erased_id = view.cleaned_erasure_id();
     let is_valid = |it: &Begun| {
         it.generation == generation
             && it.erasure_id >= erased_id
@@ -177,7 +181,8 @@ async fn begin(partition: &Partition, kept: &mut Option<Box<Begun>>) -> Result<B
     let begun = match kept.take().map(|begun| *begun).filter(is_valid) {
         Some(begun) => begun,
         None => {
-            let index = partition.propose_clean(generation, CleanStep::Checkpoint).await?;
+            let index =
+                partition.cleaner().propose_clean(generation, CleanStep::Checkpoint).await?;
             let made =
                 partition.view().checkpoints.iter().copied().rfind(|it| it.position.index == index);
             Begun {
@@ -188,7 +193,8 @@ async fn begin(partition: &Partition, kept: &mut Option<Box<Begun>>) -> Result<B
         }
     };
     let until = Instant::now() + limits::CLEANER_STABLE_WAIT;
-    let stable = partition.wait_until_stable(begun.checkpoint.next_offset, until).await;
+    let stable =
+        partition.transactions().wait_until_stable(begun.checkpoint.next_offset, until).await;
     stable.inspect_err(|_| *kept = Some(Box::new(begun)))?;
     Ok(begun)
 }
@@ -201,9 +207,10 @@ async fn await_backup(
     begun: Begun,
 ) -> Result<(), CleanError> {
     let (archive, index) = (&partition.context.archive, begun.checkpoint.position.index);
-    let sealed = partition.view().sealed.unwrap_or_default();
-    let is_erasing = begun.erasure_id > sealed.last_pass.erased_id_last;
-    let is_awaited = partition.cleaner.wanted_end.load(Ordering::Relaxed) > sealed.offsets.end;
+    let view = partition.view();
+    let is_erasing = begun.erasure_id > view.cleaned_erasure_id();
+    let is_awaited =
+        partition.cleaner.wanted_end.load(Ordering::Relaxed) > view.block_offsets().end;
     // The next upload of a partition would void the kept checkpoint.
     if is_erasing || is_awaited || policy.uploads {
         archive
@@ -273,7 +280,9 @@ impl Pass {
                 match self.reader.load(plan).await?.bytes {
                     batches if batches.is_empty() => Err(missing(offset).into()),
                     batches if zoo::is(Bug::AbortedSupersedes) => Ok((offset, batches)),
-                    batches => Ok((offset, self.partition.hide_aborted(batches).await?)),
+                    batches => {
+                        Ok((offset, self.partition.transactions().hide_aborted(batches).await?))
+                    }
                 }
             });
         }
@@ -337,7 +346,7 @@ impl Pass {
             if run.next_offset <= offset {
                 return Err(missing(offset).into());
             }
-            let batches = self.partition.hide_aborted(run.bytes).await?;
+            let batches = self.partition.transactions().hide_aborted(run.bytes).await?;
             let add = move |rewriter: &mut Rewriter, pointers: &mut BackPointers<'_>| {
                 quipu_batch::split(batches).try_for_each(|batch| {
                     let records = batch.and_then(quipu_batch::records);
@@ -364,7 +373,7 @@ impl Pass {
             if self.upload.as_ref().is_some_and(is_full) {
                 self.flush().await?;
             }
-            self.partition.purge_sealed(local_retention).await?;
+            self.partition.cleaner().purge_sealed(local_retention).await?;
         }
         let result = self.step(rewriter, move |it, _| it.finish(end)).await?.result;
         self.flush().await.map(|()| result)
@@ -401,7 +410,8 @@ impl Pass {
         let Some(upload) = self.upload.as_mut().map(std::mem::take) else { return Ok(()) };
         self.check_term()?;
         let origin = if self.kind == PassKind::Seal { Origin::Log } else { Origin::Pass };
-        if let Some(step) = self.partition.upload(upload, self.generation, origin).await? {
+        if let Some(step) = self.partition.cleaner().upload(upload, self.generation, origin).await?
+        {
             self.generation = self.propose(step).await?;
         }
         Ok(())
@@ -429,7 +439,7 @@ impl Pass {
                     upload.push(*block, replaced_bytes, frontier);
                 }
                 (_, step) => {
-                    self.partition.check_space(0)?;
+                    self.partition.cleaner().check_space(0)?;
                     self.generation = self.propose(step).await?;
                 }
             }
@@ -441,13 +451,13 @@ impl Pass {
         self.partition.raft.ensure_writable(Instant::now() + limits::PROPOSAL_TIMEOUT).await?;
         // Apply would refuse a stale block, but its entry could bring erased records into the log.
         self.check_term()?;
-        self.partition.yield_to_transfer()?;
-        self.partition.propose_clean(self.generation, step).await
+        self.partition.cleaner().yield_to_transfer()?;
+        self.partition.cleaner().propose_clean(self.generation, step).await
     }
 
     async fn wait_for_followers(&self, index: u64) {
         let until = Instant::now() + limits::CLEANER_FOLLOWER_WAIT;
-        while self.partition.replicated_index() < index && Instant::now() < until {
+        while self.partition.cleaner().replicated_index() < index && Instant::now() < until {
             sleep(limits::INTEGRITY_POLL).await;
         }
     }

@@ -68,10 +68,7 @@ impl CleanPolicy {
             return None;
         }
         // The erasures whose records are hidden, and not removed yet.
-        let hidden = view
-            .sealed
-            .as_ref()
-            .map_or(0..0, |sealed| sealed.last_pass.erased_id_last + 1..sealed.erased.id_last + 1);
+        let hidden = view.cleaned_erasure_id() + 1..view.erasure_id() + 1;
         let due = metadata.erasures().range(hidden).rfind(|(_, erasure)| {
             erasure.request.topic_id == topic.id
                 && erasure.request.has_used(limits::ERASURE_PASS_DIVISOR, now_ms)
@@ -114,9 +111,9 @@ impl Placement {
             needs_passes: config.compacts()
                 || config.has_proofs()
                 || (can_recall && needs_full_pass),
-            has_blocks: view.sealed.as_ref().is_some_and(|sealed| !sealed.offsets.is_empty()),
+            has_blocks: !view.block_offsets().is_empty(),
             has_segments: view.is_remote(),
-            lacks_entries: view.sealed_end() > view.log_start,
+            lacks_entries: !view.log_has_from(view.log_start),
             can_recall,
         })
     }

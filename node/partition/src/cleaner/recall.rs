@@ -6,25 +6,27 @@ use node_core::partition::CleanStep;
 use tokio::time::Instant;
 
 use super::CleanError;
+use crate::BatchReader;
+use crate::Cleaner;
 use crate::archive::Access;
-use crate::{BatchReader, Partition};
 use node_runtime::admission::Work;
 use node_runtime::env::WorkClass;
 use node_runtime::limits;
 
-impl Partition {
+impl Cleaner<'_> {
     /// Goes on where an earlier call has stopped. Does nothing while a pass runs.
-    pub async fn recall_blocks(&self) -> Result<(), CleanError> {
-        let Ok(_begun) = self.cleaner.begun.try_lock() else { return Ok(()) };
+    pub async fn recall_blocks(self) -> Result<(), CleanError> {
+        let Ok(_begun) = self.partition.cleaner.begun.try_lock() else { return Ok(()) };
         let began = Instant::now();
         let result = self.recall().await;
         self.note_pass(&result, began);
         result
     }
 
-    async fn recall(&self) -> Result<(), CleanError> {
+    async fn recall(self) -> Result<(), CleanError> {
         self.yield_to_transfer()?;
-        let view = self.linearizable_view(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
+        let view =
+            self.partition.linearizable_view(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
         let Some(sealed) = view.sealed.as_ref().filter(|_| view.is_remote()) else { return Ok(()) };
         // Only the blocks have the salts of a Merkle tree.
         let end = if sealed.frontier.is_some() { sealed.offsets.end } else { view.sealed_end() };
@@ -34,14 +36,14 @@ impl Partition {
             let step = CleanStep::Drop { end: offset, dropped_bytes: 0 };
             generation = self.propose_clean(generation, step).await?;
         }
-        let reader = BatchReader { disk: WorkClass::Upkeep, ..self.reader.clone() };
+        let reader = BatchReader { disk: WorkClass::Upkeep, ..self.partition.reader.clone() };
         while offset < end {
             let placed = reader.placed_at(offset).await?;
             if let Placed::Local(index) = &placed {
                 (offset, bytes) = (index.offsets.end, bytes + index.bytes());
             }
             while offset < placed.offsets().end {
-                let permit = self.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
+                let permit = self.partition.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
                 let block = Box::new(reader.block_at(offset, Access::Scan).await?);
                 drop(permit);
                 if block.index.offsets.start != offset {
@@ -59,9 +61,9 @@ impl Partition {
         self.propose_clean(generation, CleanStep::Localize { end: offset, bytes }).await.map(drop)
     }
 
-    async fn check_generation(&self, generation: u64) -> Result<(), CleanError> {
-        self.raft.ensure_writable(Instant::now() + limits::PROPOSAL_TIMEOUT).await?;
-        let is_newer = self.view().sealed.is_some_and(|sealed| sealed.generation > generation);
+    async fn check_generation(self, generation: u64) -> Result<(), CleanError> {
+        self.partition.raft.ensure_writable(Instant::now() + limits::PROPOSAL_TIMEOUT).await?;
+        let is_newer = self.partition.view().generation() > generation;
         if is_newer { Err(CleanError::Overtaken) } else { Ok(()) }
     }
 }

@@ -7,7 +7,8 @@ use node_core::topic_config::Compaction;
 
 use super::next_step::{NextStep, next_step};
 use super::{CleanPolicy, PassKind};
-use crate::{BatchReadError, Partition, PartitionView};
+use crate::Cleaner;
+use crate::{BatchReadError, PartitionView};
 use node_runtime::limits;
 
 /// The records that no pass has compacted yet.
@@ -20,19 +21,19 @@ pub(super) struct NewRecords {
     is_due: bool,
 }
 
-impl Partition {
+impl Cleaner<'_> {
     /// Whether this leader should run a pass of that kind now, or recall its blocks.
     pub async fn needs_pass(
-        &self,
+        self,
         kind: PassKind,
         policy: &CleanPolicy,
     ) -> Result<bool, BatchReadError> {
         if self.is_pausing() {
             return Ok(false);
         }
-        let view = self.view();
-        let wanted_end = self.cleaner.wanted_end.load(Ordering::Relaxed);
-        let now_ms = self.context.clock.now_ms();
+        let view = self.partition.view();
+        let wanted_end = self.partition.cleaner.wanted_end.load(Ordering::Relaxed);
+        let now_ms = self.partition.context.clock.now_ms();
         Ok(match next_step(kind, &view, policy, wanted_end, now_ms) {
             NextStep::Wait => false,
             NextStep::Recall | NextStep::Rewrite | NextStep::Seal => true,
@@ -45,16 +46,16 @@ impl Partition {
     }
 
     /// Whether passes are about to upload much of the log, which a base would upload again.
-    pub async fn has_upload_backlog(&self, policy: &CleanPolicy) -> bool {
+    pub async fn has_upload_backlog(self, policy: &CleanPolicy) -> bool {
         let bytes = policy.config.checkpoint_list.bytes.max(limits::REMOTE_SEGMENT_BYTES);
         policy.uploads
-            && self.view().unsealed_bytes() / limits::CHECKPOINTS_UPLOADED_AT_ONCE > bytes
+            && self.partition.view().unsealed_bytes() / limits::CHECKPOINTS_UPLOADED_AT_ONCE > bytes
             && self.needs_pass(PassKind::Seal, policy).await.unwrap_or(false)
     }
 
     /// Decides how much of the records after the last compaction a pass may compact.
     pub(super) async fn new_records(
-        &self,
+        self,
         view: &PartitionView,
         Sealed { last_pass: last, .. }: &Sealed,
         compaction: Compaction,
@@ -79,18 +80,20 @@ impl Partition {
     }
 
     /// The end of the records that are at least this old.
-    async fn old_end(&self, view: &PartitionView, age_ms: u64) -> Result<u64, BatchReadError> {
+    async fn old_end(self, view: &PartitionView, age_ms: u64) -> Result<u64, BatchReadError> {
         if age_ms == 0 {
             return Ok(view.stable_offset);
         }
-        let old_ms = self.context.clock.now_ms().saturating_sub(age_ms);
-        self.reader
+        let old_ms = self.partition.context.clock.now_ms().saturating_sub(age_ms);
+        self.partition
+            .reader
             .first_entry_where(view.log_start, view.stable_offset, move |it| it.time_ms > old_ms)
             .await
     }
 
-    async fn age_ms(&self, offset: u64) -> Result<u64, BatchReadError> {
-        let stamp = self.reader.stamp_at(offset).await?;
-        Ok(stamp.map_or(0, |stamp| self.context.clock.now_ms().saturating_sub(stamp.time_ms)))
+    async fn age_ms(self, offset: u64) -> Result<u64, BatchReadError> {
+        let stamp = self.partition.reader.stamp_at(offset).await?;
+        Ok(stamp
+            .map_or(0, |stamp| self.partition.context.clock.now_ms().saturating_sub(stamp.time_ms)))
     }
 }

@@ -14,8 +14,9 @@ use node_objects::PutMode;
 use quipu_proof::Frontier;
 
 use super::CleanError;
+use crate::BatchReader;
+use crate::Cleaner;
 use crate::archive::Access;
-use crate::{BatchReader, Partition};
 use node_runtime::admission::Work;
 use node_runtime::env::{WorkClass, random_u64};
 use node_runtime::limits;
@@ -57,23 +58,25 @@ impl Upload {
     }
 }
 
-impl Partition {
+impl Cleaner<'_> {
     /// Uploads one segment of the blocks that this cluster's store lacks. Does nothing while a pass
     /// runs.
-    pub async fn adopt_blocks(&self) -> Result<(), CleanError> {
-        let Ok(_begun) = self.cleaner.begun.try_lock() else { return Ok(()) };
-        let Some(sealed) = self.view().sealed else { return Ok(()) };
-        let start = sealed.own_end(self.context.archive.folder());
+    pub async fn adopt_blocks(self) -> Result<(), CleanError> {
+        let Ok(_begun) = self.partition.cleaner.begun.try_lock() else { return Ok(()) };
+        let Some(sealed) = self.partition.view().sealed else { return Ok(()) };
+        let start = sealed.own_end(self.partition.context.archive.folder());
         self.copy(&sealed, start..sealed.offsets.end).await
     }
 
     /// Merges the last two segments while they are small and of a similar size. So a record is
     /// uploaded again only when the size of its segment grows by half.
-    pub(super) async fn merge_segments(&self, retention: Retention) -> Result<(), CleanError> {
-        while let Some(sealed) = self.view().sealed.filter(|it| !it.offsets.is_empty())
-            && let Placed::Remote(last) = self.reader.placed_at(sealed.offsets.end - 1).await?
+    pub(super) async fn merge_segments(self, retention: Retention) -> Result<(), CleanError> {
+        while let Some(sealed) = self.partition.view().sealed.filter(|it| !it.offsets.is_empty())
+            && let Placed::Remote(last) =
+                self.partition.reader.placed_at(sealed.offsets.end - 1).await?
             && last.offsets.start > sealed.offsets.start
-            && let Placed::Remote(before) = self.reader.placed_at(last.offsets.start - 1).await?
+            && let Placed::Remote(before) =
+                self.partition.reader.placed_at(last.offsets.start - 1).await?
         {
             let bytes = before.data_bytes + last.data_bytes;
             let span_ms = before
@@ -97,7 +100,7 @@ impl Partition {
 
     /// Uploads the blocks, and returns the command that puts them in place.
     pub(super) async fn upload(
-        &self,
+        self,
         Upload { blocks, replaced_bytes, frontier, .. }: Upload,
         generation: u64,
         origin: Origin,
@@ -105,8 +108,9 @@ impl Partition {
         if blocks.is_empty() {
             return Ok(None);
         }
-        let backup = self.context.archive.proven().await?;
-        let (cluster, group, is_copy) = (backup.folder, self.group(), origin != Origin::Pass);
+        let backup = self.partition.context.archive.proven().await?;
+        let (cluster, group, is_copy) =
+            (backup.folder, self.partition.group(), origin != Origin::Pass);
         let name = SegmentName { cluster, group, generation, random: random_u64() };
         let Some((segment, parts)) = RemoteSegment::build(name, &blocks) else { return Ok(None) };
         drop(blocks);
@@ -117,18 +121,18 @@ impl Partition {
                 self.read_back(&segment).await?;
             }
         }
-        self.context.metrics.object_store.segment_bytes.inc_by(segment.data_bytes);
+        self.partition.context.metrics.object_store.segment_bytes.inc_by(segment.data_bytes);
         Ok(Some(CleanStep::Store { segment: Box::new(segment), replaced_bytes, frontier, is_copy }))
     }
 
     /// Copies the first blocks of `offsets` into one segment.
-    async fn copy(&self, sealed: &Sealed, mut offsets: Range<u64>) -> Result<(), CleanError> {
+    async fn copy(self, sealed: &Sealed, mut offsets: Range<u64>) -> Result<(), CleanError> {
         if offsets.is_empty() {
             return Ok(());
         }
-        self.context.archive.check_up()?;
+        self.partition.context.archive.check_up()?;
         self.yield_to_transfer()?;
-        let reader = BatchReader { disk: WorkClass::Upkeep, ..self.reader.clone() };
+        let reader = BatchReader { disk: WorkClass::Upkeep, ..self.partition.reader.clone() };
         let mut upload = Upload::default();
         while !offsets.is_empty() {
             let placed = reader.placed_at(offsets.start).await?;
@@ -136,7 +140,7 @@ impl Partition {
                 break;
             }
             while offsets.start < placed.offsets().end {
-                let _permit = self.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
+                let _permit = self.partition.admit(Work::Clean, limits::BLOCK_PLAIN_BYTES).await;
                 let block = reader.block_at(offsets.start, Access::Scan).await?;
                 if block.index.offsets.start != offsets.start {
                     return Err(CleanError::Overtaken);

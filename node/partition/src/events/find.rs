@@ -14,9 +14,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::State;
 use super::pages::{BoundedPage, IndexDamageError, IndexStore};
+use crate::Events;
 use crate::read::BatchReadError;
 use crate::select::PickedRecords;
-use crate::{EventRules, Level, Partition, PartitionView, ReadError, Reservation};
+use crate::{EventRules, Level, PartitionView, ReadError, Reservation};
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
@@ -64,24 +65,24 @@ struct Search {
     has_stale_posting: bool,
 }
 
-impl Partition {
+impl Events<'_> {
     /// Finds events by their ids and links.
     pub async fn find(
-        &self,
+        self,
         query: &FindQuery,
         memory: &mut Reservation,
     ) -> Result<Found, ReadError> {
-        let early = zoo::is(Bug::SearchBeforeBarrier).then(|| self.view());
-        self.barrier(query.level, query.deadline).await?;
-        let index = &self.shared.events;
-        let high_watermark = early.unwrap_or_else(|| self.view()).high_watermark;
+        let early = zoo::is(Bug::SearchBeforeBarrier).then(|| self.partition.view());
+        self.partition.barrier(query.level, query.deadline).await?;
+        let index = &self.partition.shared.events;
+        let high_watermark = early.unwrap_or_else(|| self.partition.view()).high_watermark;
         let mut end = index.end.subscribe();
         if *end.borrow() < high_watermark && Instant::now() < query.wait_until {
             index.demand.send_modify(|demand| demand.end = demand.end.max(high_watermark));
             drop(timeout_at(query.wait_until, end.wait_for(|end| *end >= high_watermark)).await);
         }
-        let start = query.offset.max(self.view().log_start);
-        let rules = self.event_rules();
+        let start = query.offset.max(self.partition.view().log_start);
+        let rules = self.partition.event_rules();
         if rules.schemas.url().is_some() {
             Box::pin(self.recheck_unreadable(query, &rules, memory)).await;
         }
@@ -104,20 +105,22 @@ impl Partition {
                 Ok(true) => tokio::task::yield_now().await,
                 Ok(false) => break,
                 // Retention deleted the record after the index lookup.
-                Err(_) if first < self.view().log_start => drop(search.offsets.remove(&first)),
+                Err(_) if first < self.partition.view().log_start => {
+                    search.offsets.remove(&first);
+                }
                 // Return the partial result; the next search starts here and gets the error.
                 Err(_) if !search.picking.records.is_empty() => break,
                 Err(failure) => return Err(failure),
             }
         }
-        self.ensure_open()?;
+        self.partition.ensure_open()?;
         let Search { offsets, picking, .. } = search;
         let next_offset = offsets.first().copied().unwrap_or(range.end).max(start);
         Ok(Found {
-            group: self.group(),
+            group: self.partition.group(),
             picking,
             next_offset,
-            log_start: self.view().log_start,
+            log_start: self.partition.view().log_start,
             high_watermark,
         })
     }
@@ -125,12 +128,12 @@ impl Partition {
     /// Requests a rebuild if an event that was indexed as unreadable has an id now, because the
     /// registry has got its schema. An error ends the check; a later search repeats it.
     async fn recheck_unreadable(
-        &self,
+        self,
         query: &FindQuery,
         rules: &EventRules,
         memory: &mut Reservation,
     ) {
-        let index = &self.shared.events;
+        let index = &self.partition.shared.events;
         let terms = vec![(Role::Id, Bytes::new())];
         let is_recent = |at: Instant| at.elapsed() < limits::MISSING_SCHEMA_KEPT;
         if query.terms != terms && index.rechecked_at.lock().is_some_and(is_recent) {
@@ -138,7 +141,7 @@ impl Partition {
         }
         *index.rechecked_at.lock() = Some(Instant::now());
         let unreadable = FindQuery { terms, ..query.clone() };
-        let PartitionView { log_start, high_watermark, .. } = self.view();
+        let PartitionView { log_start, high_watermark, .. } = self.partition.view();
         let found = self.candidates(&unreadable, rules, log_start..high_watermark).await;
         let mut search = Search::of(found.offsets, rules.clone());
         while !search.has_stale_posting
@@ -154,12 +157,12 @@ impl Partition {
     }
 
     async fn candidates(
-        &self,
+        self,
         query: &FindQuery,
         rules: &EventRules,
         range: Range<u64>,
     ) -> Candidates {
-        let index = &self.shared.events;
+        let index = &self.partition.shared.events;
         let wanted = query.terms.iter().map(|(role, value)| Posting::of(*role, value)).collect();
         let state = index.state.read().await;
         if state.catalog.rules != rules.hash || index.demand.borrow().rebuild {
@@ -181,21 +184,21 @@ impl Partition {
 
     /// Reads the batch of the first candidate. Returns whether the response can take more.
     async fn pick(
-        &self,
+        self,
         query: &FindQuery,
         search: &mut Search,
         memory: &mut Reservation,
     ) -> Result<bool, ReadError> {
         let Some(offset) = search.offsets.first().copied() else { return Ok(false) };
-        let batch = self.reader.read_within(offset..offset + 1, 1, memory).await?.bytes;
+        let batch = self.partition.reader.read_within(offset..offset + 1, 1, memory).await?.bytes;
         if batch.is_empty() {
             return Err(
                 BatchReadError::Record { offset, reason: "the log does not have it" }.into()
             );
         }
         // The index has the events of all transactions, so that an open one delays no other search.
-        self.wait_for_batch(&batch, query.deadline).await?;
-        let batch = self.hide_aborted(batch).await?;
+        self.partition.transactions().wait_for_batch(&batch, query.deadline).await?;
+        let batch = self.partition.transactions().hide_aborted(batch).await?;
         let has_room =
             run_in_place(WorkClass::Filter, || search.take_from(query, offset, batch)).await?;
         let Some(id) = search.missing_schema.take() else { return Ok(has_room) };

@@ -11,6 +11,7 @@ use super::chunk::Chunk;
 use super::merge::Merge;
 use super::pages::{IndexDamageError, RunWriter};
 use super::{EventIndex, State};
+use crate::Events;
 use crate::read::{BatchReadError, BatchReader};
 use crate::{EventRules, Partition, PartitionView};
 use node_runtime::admission::Work;
@@ -36,23 +37,29 @@ enum Interruption {
     Closed,
 }
 
-impl Partition {
+impl Events<'_> {
     /// Runs until the replica closes.
-    pub async fn index_events(&self) {
-        let index = &self.shared.events;
+    pub async fn index_events(self) {
+        let index = &self.partition.shared.events;
         let store = index.store.clone();
         let stored = run_blocking(WorkClass::Index, move || store.catalog()).await;
         if !matches!(stored, Ok(Some(_))) {
-            drop(self.config.subscribe().wait_for(|config| config.events.indexed).await);
+            drop(self.partition.config.subscribe().wait_for(|config| config.events.indexed).await);
         }
-        drop(self.event_rules.subscribe().wait_for(Option::is_some).await);
+        drop(self.partition.event_rules.subscribe().wait_for(Option::is_some).await);
         let mut stored = stored.ok().flatten();
         loop {
-            let rules = self.event_rules();
+            let rules = self.partition.event_rules();
             let catalog = stored.take().filter(|stored| stored.rules == rules.hash);
             let catalog = catalog.unwrap_or(Catalog { rules: rules.hash, ..Catalog::default() });
-            let indexer =
-                Indexer { partition: self, index, catalog, rules, merge: None, number: 0 };
+            let indexer = Indexer {
+                partition: self.partition,
+                index,
+                catalog,
+                rules,
+                merge: None,
+                number: 0,
+            };
             match Box::pin(indexer.run()).await {
                 // Searches get no result until the index has the new rules, so don't pause.
                 Ok(()) if !index.demand.borrow().rebuild => continue,
@@ -64,8 +71,8 @@ impl Partition {
         }
     }
 
-    pub(super) fn log_rebuild(&self, lost: &IndexDamageError) {
-        tracing::warn!(group = %self.group(), %lost, "the event index is made again from the log");
+    pub(super) fn log_rebuild(self, lost: &IndexDamageError) {
+        tracing::warn!(group = %self.partition.group(), %lost, "the event index is made again from the log");
     }
 }
 

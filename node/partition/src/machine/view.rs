@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use node_core::partition::retention::CheckpointClock;
-use node_core::partition::{ChainHash, CheckpointSummary, PartitionState, Sealed};
+use node_core::partition::{ChainHash, CheckpointSummary, ErasedKeys, PartitionState, Sealed};
 use node_core::time::EntryTime;
+use quipu_proof::Frontier;
 
 /// The applied state of a partition replica, as published to readers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,30 +41,6 @@ pub struct PartitionView {
 }
 
 impl PartitionView {
-    /// The records below this offset are read from blocks.
-    pub fn sealed_end(&self) -> u64 {
-        self.sealed.as_ref().map_or(0, |sealed| {
-            let log_from = sealed.remote.map_or(u64::MAX, |it| it.log_from.max(self.stored_from));
-            sealed.offsets.end.min(log_from)
-        })
-    }
-
-    /// The first readable offset that is read from the log.
-    pub(crate) fn log_read_start(&self) -> u64 {
-        self.sealed_end().max(self.log_start)
-    }
-
-    /// Whether the partition has remote segments.
-    pub fn is_remote(&self) -> bool {
-        self.sealed.as_ref().is_some_and(|sealed| sealed.remote.is_some())
-    }
-
-    /// Whether the replicas have all records, whatever the object store has too.
-    pub fn is_local(&self) -> bool {
-        let has_tree = self.sealed.as_ref().is_some_and(|sealed| sealed.frontier.is_some());
-        !self.is_remote() || (self.sealed_end() <= self.log_start && !has_tree)
-    }
-
     /// What the replica has on its disk.
     pub fn local_bytes(&self) -> u64 {
         if self.is_remote() { self.log_bytes() } else { self.bytes_kept }
@@ -83,6 +60,31 @@ impl PartitionView {
     /// The id of the last erasure that reads obey.
     pub fn erasure_id(&self) -> u64 {
         self.sealed.as_ref().map_or(0, |sealed| sealed.erased.id_last)
+    }
+
+    /// The last erasure whose records are in no block, and in no entry that stays.
+    pub fn cleaned_erasure_id(&self) -> u64 {
+        self.sealed.as_ref().map_or(0, |sealed| sealed.last_pass.erased_id_last)
+    }
+
+    /// The keys whose records reads must leave out.
+    pub fn erased_keys(&self) -> Arc<ErasedKeys> {
+        self.sealed.as_ref().map(|sealed| sealed.erased.clone()).unwrap_or_default()
+    }
+
+    /// Whether the record at `offset` may be of an erased key.
+    pub(crate) fn may_hide(&self, offset: u64) -> bool {
+        self.sealed.iter().flat_map(|sealed| sealed.erased.ends()).any(|end| offset < end)
+    }
+
+    /// The last entry that has changed a block; 0 before the first.
+    pub fn generation(&self) -> u64 {
+        self.sealed.as_ref().map_or(0, |sealed| sealed.generation)
+    }
+
+    /// The Merkle tree of the sealed records; empty without proofs.
+    pub(crate) fn tree(&self) -> Frontier {
+        self.sealed.as_ref().and_then(|sealed| sealed.frontier.clone()).unwrap_or_default()
     }
 
     /// Whether records that `earlier` had may have been deleted, hidden or moved.

@@ -14,6 +14,7 @@ use node_core::partition::IndexRecord;
 use super::super::Partition;
 use super::super::memory::Reservation;
 use super::{BatchReadError, BatchRun, Plan, Wanted, assemble};
+use crate::location::Location;
 use node_runtime::env::{WorkClass, run_in_place};
 use node_runtime::limits;
 
@@ -89,8 +90,7 @@ impl Partition {
     ) -> Option<BatchRun> {
         let is_cleaned = {
             let view = self.shared.view.borrow();
-            let mut erased = view.sealed.iter().flat_map(|sealed| sealed.erased.ends());
-            offset < view.sealed_end() || erased.any(|end| offset < end)
+            view.locate(offset) != Location::Log || view.may_hide(offset)
         };
         if memory.is_busy() || is_cleaned {
             return None;

@@ -86,7 +86,7 @@ impl Cleaned {
             self.tombstones.iter().filter(|(_, ms)| **ms + COMPACTION.delete_retention_ms < now_ms);
         self.removed.extend(expired.map(|(offset, _)| *offset));
         let policy = self.policy(Some(Compaction { lag_ms_min, segment_ms: 0, ..COMPACTION }));
-        self.fixture.partition.clean(PassKind::Full, &policy).await
+        self.fixture.partition.cleaner().clean(PassKind::Full, &policy).await
     }
 
     async fn erase(&mut self, key: Bytes) {
@@ -94,7 +94,12 @@ impl Cleaned {
             self.fixture.model.kept_from(0).filter(|it| it.record.key.as_ref() == Some(&key));
         self.removed.extend(of_key.map(|it| it.offset));
         let id = self.fixture.partition.view().erasure_id() + 1;
-        self.fixture.partition.hide(TOPIC, vec![(id, KeyDigest::of(TOPIC, &key))]).await.unwrap();
+        self.fixture
+            .partition
+            .cleaner()
+            .hide(TOPIC, vec![(id, KeyDigest::of(TOPIC, &key))])
+            .await
+            .unwrap();
     }
 
     async fn random_step(&mut self, rng: &mut Rng) {
@@ -102,11 +107,11 @@ impl Cleaned {
         self.fixture.validates |= rng.u8(..10) == 0;
         match rng.u8(..24) {
             0 => self.fixture.trim(rng.u64(..=self.fixture.model.end() / 2)).await,
-            1 => partition.expire_blocks(&self.policy(None)).await.unwrap(),
+            1 => partition.cleaner().expire_blocks(&self.policy(None)).await.unwrap(),
             2 => self.fixture.restart().await,
             3 => self.erase(rng.u64(..KEYS).to_string().into()).await,
             4 | 5 => self.compact(rng.u64(..3) * 150).await.unwrap(),
-            6 => partition.clean(PassKind::Seal, &self.policy(None)).await.unwrap(),
+            6 => partition.cleaner().clean(PassKind::Seal, &self.policy(None)).await.unwrap(),
             7 | 8 => self.check_proofs(rng).await,
             _ => self.append(rng).await,
         }
@@ -177,7 +182,7 @@ impl Cleaned {
         let id = some.record.header(quipu_batch::names::ID).unwrap();
         let (terms, except) = (vec![(Role::Id, id.clone())], Vec::new());
         let query = FindQuery { terms, offset: 0, except, wait_until: deadline, level, deadline };
-        let found = partition.find(&query, &mut Reservation::unshared()).await.unwrap();
+        let found = partition.events().find(&query, &mut Reservation::unshared()).await.unwrap();
         let expected =
             self.kept(0).filter(|it| it.record.header(quipu_batch::names::ID) == Some(id));
         Stored::assert_picked(expected, &found.picking.records);
@@ -192,7 +197,10 @@ impl Cleaned {
             let version = model.records.iter().filter(has_key).filter(&counted).count() as u64;
             let gone = version - kept.len() as u64;
             let read = async |after| {
-                partition.read_key(keys::after(&key, after), &mut Reservation::unshared()).await
+                partition
+                    .keys()
+                    .read_key(keys::after(&key, after), &mut Reservation::unshared())
+                    .await
             };
             let all = read(0).await;
             assert!(
@@ -206,14 +214,14 @@ impl Cleaned {
         let (level, deadline) = (Level::Linearizable, deadline());
         let query =
             KeyListQuery { cursor: None, keys_max: 1_000, level, deadline, may_be_building: false };
-        let page = partition.list_keys(query, &mut Reservation::unshared()).await.unwrap();
+        let page = partition.keys().list_keys(query, &mut Reservation::unshared()).await.unwrap();
         assert_eq!(page.keys, Vec::from_iter(listed.into_values()));
     }
 
     async fn check_proofs(&mut self, rng: &mut Rng) {
         self.set("proofs", "on");
         let Fixture { partition, model, .. } = &self.fixture;
-        partition.clean(PassKind::Full, &self.policy(None)).await.unwrap();
+        partition.cleaner().clean(PassKind::Full, &self.policy(None)).await.unwrap();
         self.heads.retain(|head| head.size >= model.log_start);
         let mut newest = None;
         for earlier in self.heads.iter().map(Some).chain([None]) {
@@ -289,8 +297,10 @@ fn a_compacted_topic_gets_a_key_index_of_its_survivors() {
         cleaned.compact(200).await.unwrap();
         let (uncounted, partition) = (cleaned.removed.clone(), cleaned.fixture.partition.clone());
         cleaned.set("keys", "indexed");
-        drop(tokio::time::timeout(Duration::from_secs(5), partition.backfill_keys()).await);
-        assert!(partition.needs_pass(PassKind::Full, &cleaned.policy(None)).await.unwrap());
+        drop(tokio::time::timeout(Duration::from_secs(5), partition.keys().backfill_keys()).await);
+        assert!(
+            partition.cleaner().needs_pass(PassKind::Full, &cleaned.policy(None)).await.unwrap()
+        );
         for _ in 0..3 {
             cleaned.append(rng).await;
             cleaned.check_keys(|it| !uncounted.contains(&it.offset)).await;
@@ -306,9 +316,9 @@ async fn a_pass_is_due_by_size_ratio_and_lag_and_retention_drops_its_blocks() {
     let mut is_due_after = async |bytes, ms| {
         cleaned.fixture.append(&[Batch::of([event(0, bytes)])]).await;
         cleaned.fixture.set_clock(cleaned.fixture.now_ms() + ms);
-        let is_due = partition.needs_pass(PassKind::Full, &policy).await.unwrap();
+        let is_due = partition.cleaner().needs_pass(PassKind::Full, &policy).await.unwrap();
         if is_due {
-            partition.clean(PassKind::Full, &policy).await.unwrap();
+            partition.cleaner().clean(PassKind::Full, &policy).await.unwrap();
         }
         is_due
     };
@@ -317,13 +327,16 @@ async fn a_pass_is_due_by_size_ratio_and_lag_and_retention_drops_its_blocks() {
     assert!(!is_due_after(8_000, 0).await && is_due_after(13_000, 0).await, "the ratio");
     assert!(!is_due_after(10, 8_999).await && is_due_after(10, 1).await, "the greatest lag");
 
-    assert!(partition.needs_pass(PassKind::Seal, &policy).await.unwrap(), "the log has a copy");
-    partition.clean(PassKind::Seal, &policy).await.unwrap();
-    assert!(!partition.needs_pass(PassKind::Seal, &policy).await.unwrap());
+    assert!(
+        partition.cleaner().needs_pass(PassKind::Seal, &policy).await.unwrap(),
+        "the log has a copy"
+    );
+    partition.cleaner().clean(PassKind::Seal, &policy).await.unwrap();
+    assert!(!partition.cleaner().needs_pass(PassKind::Seal, &policy).await.unwrap());
     for (ms, log_start) in [(1, 0), (0, 7)] {
         let mut policy = policy.clone();
         policy.config.retention = Retention { ms: Some(ms), bytes: None };
-        partition.expire_blocks(&policy).await.unwrap();
+        partition.cleaner().expire_blocks(&policy).await.unwrap();
         assert_eq!(partition.view().log_start, log_start);
     }
     assert_eq!(partition.view().bytes_kept, 0);
@@ -342,7 +355,9 @@ async fn the_last_record_stays_as_a_tombstone_until_another_follows_or_it_is_era
         }
         assert_eq!(cleaned.fetch_all(0, 1 << 20).await, [kept]);
         let policy = cleaned.policy(Some(COMPACTION));
-        assert!(!cleaned.fixture.partition.needs_pass(PassKind::Full, &policy).await.unwrap());
+        assert!(
+            !cleaned.fixture.partition.cleaner().needs_pass(PassKind::Full, &policy).await.unwrap()
+        );
     }
     cleaned.erase("other".into()).await;
     cleaned.compact(0).await.unwrap();
@@ -367,8 +382,8 @@ async fn a_pass_for_a_tombstone_or_an_erasure_leaves_new_updates_until_the_segme
             cleaned.erase("erased".into()).await;
         }
         let policy = CleanPolicy { erasure_id_due: 1, ..policy.clone() };
-        assert!(partition.needs_pass(PassKind::Full, &policy).await.unwrap());
-        partition.clean(PassKind::Full, &policy).await.unwrap();
+        assert!(partition.cleaner().needs_pass(PassKind::Full, &policy).await.unwrap());
+        partition.cleaner().clean(PassKind::Full, &policy).await.unwrap();
         assert_eq!(cleaned.fetch_all(0, 1 << 20).await, kept);
     }
 }
@@ -380,7 +395,7 @@ async fn a_fetch_from_blocks_ends_between_appends_unless_one_is_huge() {
         cleaned.fixture.append(&[Batch::of(vec![event(0, bytes); count])]).await;
     }
     let partition = &cleaned.fixture.partition;
-    partition.clean(PassKind::Seal, &cleaned.policy(None)).await.unwrap();
+    partition.cleaner().clean(PassKind::Seal, &cleaned.policy(None)).await.unwrap();
     for (offset, end) in [(0, 300), (300, 600), (600, 600 + 8_192)] {
         assert_eq!(partition.fetch(query(offset, 1)).await.unwrap().next_offset, end);
     }

@@ -25,7 +25,7 @@ pub(super) fn by_id(offset: u64) -> FindQuery {
 async fn check(Fixture { partition, model, .. }: &Fixture, mut query: FindQuery) -> Vec<usize> {
     let (start, mut picked, mut pages) = (query.offset, Vec::new(), Vec::new());
     while query.offset < model.end() {
-        let page = partition.find(&query, &mut Reservation::unshared()).await.unwrap();
+        let page = partition.events().find(&query, &mut Reservation::unshared()).await.unwrap();
         assert_eq!((page.log_start, page.high_watermark), (model.log_start, model.end()));
         assert!(page.next_offset > query.offset);
         query.offset = page.next_offset;
@@ -127,7 +127,12 @@ async fn a_missing_page_is_noticed_and_the_index_is_built_again() {
         let mut is_noticed = false;
         for offset in (0..1_200).step_by(200) {
             let query = FindQuery { offset, ..query.clone() };
-            let found = fixture.partition.find(&query, &mut Reservation::unshared()).await.unwrap();
+            let found = fixture
+                .partition
+                .events()
+                .find(&query, &mut Reservation::unshared())
+                .await
+                .unwrap();
             is_noticed |= found.next_offset == offset;
         }
         assert!(is_noticed, "page {missing}");
@@ -147,7 +152,8 @@ async fn a_topic_is_indexed_only_once_it_asks_for_it_and_then_from_its_log_start
     fixture.trim(1).await;
     fixture.partition.retain().await;
     fixture.restart().await;
-    let found = fixture.partition.find(&by_id(0), &mut Reservation::unshared()).await.unwrap();
+    let found =
+        fixture.partition.events().find(&by_id(0), &mut Reservation::unshared()).await.unwrap();
     assert_eq!((found.next_offset, found.high_watermark), (1, 2));
     assert_eq!(row::get(&*fixture.engine, &keys::event_catalog(GROUP)), Ok(None));
     let mut config = fixture.partition.config();
@@ -199,9 +205,11 @@ async fn the_index_is_built_again_when_its_rules_change_and_only_then() {
             level: Level::Committed,
             ..by_id(0)
         };
-        let first = fixture.partition.find(&query(), &mut Reservation::unshared()).await.unwrap();
+        let first =
+            fixture.partition.events().find(&query(), &mut Reservation::unshared()).await.unwrap();
         settled_catalog(&fixture).await;
-        let last = fixture.partition.find(&query(), &mut Reservation::unshared()).await.unwrap();
+        let last =
+            fixture.partition.events().find(&query(), &mut Reservation::unshared()).await.unwrap();
         (first.next_offset, Vec::from_iter(last.picking.records.iter().map(|one| one.offset)))
     };
     assert_eq!(find(".a", ".t", "i").await.1, [0]);

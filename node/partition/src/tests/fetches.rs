@@ -125,7 +125,7 @@ async fn without_free_memory_only_the_first_read_of_a_response_waits() {
 
     let timed_out = partition.fetch_within(query(1, 1), &mut reservation()).await;
     assert!(matches!(timed_out, Err(ReadError::Fault(BatchReadError::NoMemory(_)))));
-    let by_key = partition.read_key(super::keys::after("k", 0), &mut reservation()).await;
+    let by_key = partition.keys().read_key(super::keys::after("k", 0), &mut reservation()).await;
     assert_eq!(by_key.unwrap().offsets, [0]);
     let mut memory = reservation();
     memory.resize(10);
@@ -169,12 +169,12 @@ async fn a_damaged_index_record_fails_the_reads_that_begin_at_it() {
     }
     fixture.restart().await;
     let (partition, memory) = (&fixture.partition, &mut Reservation::unshared());
-    assert_eq!(partition.find(&events::by_id(0), memory).await.unwrap().next_offset, 2);
+    assert_eq!(partition.events().find(&events::by_id(0), memory).await.unwrap().next_offset, 2);
     assert!(fixture.engine.damage(Space::State, &keys::index(GROUP, 1), Damage::Unreadable));
     assert_eq!(partition.fetch(query(0, 1)).await.unwrap().next_offset, 1);
-    assert_eq!(partition.find(&events::by_id(0), memory).await.unwrap().next_offset, 1);
+    assert_eq!(partition.events().find(&events::by_id(0), memory).await.unwrap().next_offset, 1);
     let fetched = partition.fetch(query(1, 1)).await.map(drop);
-    for failed in [fetched, partition.find(&events::by_id(1), memory).await.map(drop)] {
+    for failed in [fetched, partition.events().find(&events::by_id(1), memory).await.map(drop)] {
         assert!(matches!(failed, Err(ReadError::Fault(BatchReadError::Index(_)))), "{failed:?}");
     }
 }

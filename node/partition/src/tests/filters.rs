@@ -10,7 +10,7 @@ type Predicate<'a> = &'a dyn Fn(&Record) -> bool;
 
 async fn select(fixture: &Fixture, filter: &str, query: FetchQuery) -> Result<Selected, ReadError> {
     let (filter, memory) = (Filter::new(filter).unwrap(), &mut Reservation::unshared());
-    let selected = fixture.partition.select(query, &filter, 7, memory).await?;
+    let selected = fixture.partition.events().select(query, &filter, 7, memory).await?;
     assert_eq!(memory.bytes(), selected.picking.bytes);
     Ok(selected)
 }
@@ -101,7 +101,7 @@ async fn a_batch_that_expands_beyond_the_limit_of_small_ones_is_read_by_key_and_
     let (partition, memory) = (&fixture.partition, &mut Reservation::unshared());
     let by_time = times::search(OffsetPosition::EventTime(2));
     assert_eq!(partition.find_offset(by_time, memory).await.unwrap().offset, 1);
-    assert_eq!(partition.read_key(keys::after("k", 1), memory).await.unwrap().offsets, [1]);
+    assert_eq!(partition.keys().read_key(keys::after("k", 1), memory).await.unwrap().offsets, [1]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -111,8 +111,11 @@ async fn a_read_of_highly_compressed_batches_ends_at_its_cost_limit() {
     let other = Record { key: None, headers, ..event(0, limits::DECODED_BYTES_PER_ANSWER_MAX / 8) };
     fixture.append(&vec![Batch::encode(vec![event(0, 0), other], Compression::Lz4, None); 9]).await;
     let (partition, memory) = (&fixture.partition, &mut Reservation::unshared());
-    assert_eq!(partition.read_key(keys::after("k", 0), memory).await.unwrap().offsets.len(), 8);
-    assert_eq!(partition.find(&events::by_id(0), memory).await.unwrap().next_offset, 16);
+    assert_eq!(
+        partition.keys().read_key(keys::after("k", 0), memory).await.unwrap().offsets.len(),
+        8
+    );
+    assert_eq!(partition.events().find(&events::by_id(0), memory).await.unwrap().next_offset, 16);
     // A filtered read may decode about half as much.
     let selected = select(&fixture, "key == 'k'", query(0, 1 << 10)).await.unwrap();
     assert_eq!(selected.fetched.next_offset, 8);
@@ -133,8 +136,8 @@ async fn a_read_stops_before_a_malformed_batch_and_the_next_one_reports_it() {
 
     assert_eq!(select(&fixture, "true", query(0, 1 << 10)).await.unwrap().fetched.next_offset, 1);
     assert!(is_reported(select(&fixture, "true", query(1, 1 << 10)).await.unwrap_err()));
-    assert_eq!(partition.read_key(keys::after("k", 0), memory).await.unwrap().offsets, [0]);
-    assert!(is_reported(partition.read_key(keys::after("k", 1), memory).await.unwrap_err()));
+    assert_eq!(partition.keys().read_key(keys::after("k", 0), memory).await.unwrap().offsets, [0]);
+    assert!(is_reported(partition.keys().read_key(keys::after("k", 1), memory).await.unwrap_err()));
 
     // A search by time trusts the header, and the event index skips the batch.
     for (ms, offset) in [(20, 1), (21, 2)] {
@@ -142,7 +145,7 @@ async fn a_read_stops_before_a_malformed_batch_and_the_next_one_reports_it() {
         let found = partition.find_offset(by_time, &mut Reservation::unshared()).await;
         assert_eq!(found.unwrap().offset, offset);
     }
-    let found = partition.find(&events::by_id(0), memory).await.unwrap().picking.records;
+    let found = partition.events().find(&events::by_id(0), memory).await.unwrap().picking.records;
     assert_eq!(Vec::from_iter(found.iter().map(|one| one.offset)), [0, 2]);
 }
 

@@ -24,7 +24,7 @@ async fn check(Fixture { partition, model, .. }: &Fixture, query: KeyQuery) {
     let all = visible.filter(|stored| stored.record.key.as_ref() == Some(&query.key));
     let all = Vec::from_iter((1_u64..).zip(all));
     let memory = &mut Reservation::unshared();
-    let read = partition.read_key(query.clone(), memory).await;
+    let read = partition.keys().read_key(query.clone(), memory).await;
 
     let deleted = all.iter().rfind(|(_, stored)| stored.offset < model.log_start);
     if let Some((gone, _)) = deleted.filter(|(version, _)| *version > query.after_version) {
@@ -64,7 +64,7 @@ async fn check_backward(Fixture { partition, model, .. }: &Fixture, key: &str, r
         let records_max = rng.usize(1..20);
         let backward = Some(Backward { before, records_max });
         let query = KeyQuery { backward, bytes_max: 1 << rng.u8(6..16), ..after(key, 0) };
-        let read = partition.read_key(query, &mut Reservation::unshared()).await;
+        let read = partition.keys().read_key(query, &mut Reservation::unshared()).await;
         if newest < model.log_start {
             let gone = u64::try_from(left.len()).unwrap();
             return assert!(matches!(read, Err(ReadError::KeyGone { version }) if version == gone));
@@ -89,7 +89,7 @@ async fn check_list(Fixture { partition, model, .. }: &Fixture, keys_max: usize)
     loop {
         let (level, deadline) = (Level::Linearizable, deadline());
         let query = KeyListQuery { cursor, keys_max, level, deadline, may_be_building: false };
-        let page = partition.list_keys(query, &mut Reservation::unshared()).await.unwrap();
+        let page = partition.keys().list_keys(query, &mut Reservation::unshared()).await.unwrap();
         assert!(page.keys.len() <= keys_max);
         listed.extend(page.keys);
         let Some(next) = page.next else { break };
@@ -115,7 +115,7 @@ async fn a_cursor_of_another_key_is_a_wrong_request_and_no_damage() {
         let before = Some(RecordRef { version, offset });
         let query =
             KeyQuery { backward: Some(Backward { before, records_max: 9 }), ..after(key, 0) };
-        fixture.partition.read_key(query, &mut Reservation::unshared()).await
+        fixture.partition.keys().read_key(query, &mut Reservation::unshared()).await
     };
 
     assert_eq!(read("k", 3, 4).await.unwrap().offsets, [0, 2]);
@@ -153,12 +153,13 @@ fn an_index_that_is_built_later_reports_its_progress_and_then_has_every_record()
         fixture.validates = true;
         fixture.partition.set_config(config);
         let query = |key: &str| KeyQuery { may_be_building: true, ..after(key, 0) };
-        let read = fixture.partition.read_key(query("k"), &mut Reservation::unshared()).await;
+        let read =
+            fixture.partition.keys().read_key(query("k"), &mut Reservation::unshared()).await;
         let all = 0..fixture.model.end();
         assert!(matches!(read, Err(ReadError::KeyIndexBehind { offsets }) if offsets == all));
 
         let partition = fixture.partition.clone();
-        let backfill = tokio::spawn(async move { partition.backfill_keys().await });
+        let backfill = tokio::spawn(async move { partition.keys().backfill_keys().await });
         for round in 0..20 {
             fixture.append(&Batch::random(rng, fixture.now_ms(), true)).await;
             if round == 10 {

@@ -10,10 +10,14 @@ async fn read_each_way(fixture: &Fixture, level: Level) -> [Result<(), ReadError
     let by_time = || OffsetQuery { level, ..times::search(OffsetPosition::EventTime(0)) };
     [
         partition.fetch(fetch()).await.map(drop),
-        partition.select(fetch(), &filter, 0, memory).await.map(drop),
+        partition.events().select(fetch(), &filter, 0, memory).await.map(drop),
         partition.find_offset(by_time(), memory).await.map(drop),
-        partition.read_key(KeyQuery { level, ..keys::after("k", 0) }, memory).await.map(drop),
-        partition.find(&FindQuery { level, ..events::by_id(0) }, memory).await.map(drop),
+        partition
+            .keys()
+            .read_key(KeyQuery { level, ..keys::after("k", 0) }, memory)
+            .await
+            .map(drop),
+        partition.events().find(&FindQuery { level, ..events::by_id(0) }, memory).await.map(drop),
     ]
 }
 

@@ -108,9 +108,9 @@ async fn a_read_whose_entry_is_purged_while_it_waits_answers_from_the_new_log_st
     let by_id = events::by_id(0);
     let (fetched, by_key, by_time, found, ()) = tokio::join!(
         Box::pin(partition.fetch_within(query(0, 1), &mut first)),
-        Box::pin(partition.read_key(super::keys::after("k", 0), &mut second)),
+        Box::pin(partition.keys().read_key(super::keys::after("k", 0), &mut second)),
         Box::pin(partition.find_offset(times::search(OffsetPosition::EventTime(0)), &mut third)),
-        Box::pin(partition.find(&by_id, &mut fourth)),
+        Box::pin(partition.events().find(&by_id, &mut fourth)),
         purge,
     );
     assert!(matches!(fetched, Err(ReadError::OutOfRange { log_start: 1, .. })));

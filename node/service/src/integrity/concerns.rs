@@ -59,7 +59,7 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
     );
 
     let stuck = node.registry().all().into_iter().filter_map(|replica| {
-        let error = replica.partition()?.clean_failure()?;
+        let error = replica.partition()?.cleaner().clean_failure()?;
         let lasts =
             matches!(error, CleanError::Batch(_) | CleanError::NoSpace | CleanError::NoMemory);
         lasts.then(|| format!("{} ({error})", group_name(&metadata, replica.raft().group())))

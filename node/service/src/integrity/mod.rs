@@ -79,7 +79,10 @@ pub async fn prove(
     let mut proof = proved.map_err(|error| match &error {
         ProveError::Read(failure) => ApiError::of_read(failure, &name.to_string(), None),
         ProveError::Behind { .. } => {
-            let why = partition.clean_failure().map_or("ask again".to_owned(), |it| it.to_string());
+            let why = partition
+                .cleaner()
+                .clean_failure()
+                .map_or("ask again".to_owned(), |it| it.to_string());
             ApiError::new(ErrorCode::TimedOut, format!("{name}: {error}; {why}"))
         }
         ProveError::NoEvent { .. } | ProveError::NotYet { .. } | ProveError::NoHead { .. } => {

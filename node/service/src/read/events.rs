@@ -41,8 +41,12 @@ pub async fn select(
         let (source, query) = Source::of_fetch(ctx, request).await?;
         let filter = ctx.filters.get_or_compile(filter).await?;
         source.cluster_node.refresh_config(&source.partition);
-        let selected =
-            source.partition.select(query, &filter, source.name.number, memory).boxed().await;
+        let selected = source
+            .partition
+            .events()
+            .select(query, &filter, source.name.number, memory)
+            .boxed()
+            .await;
         let selected = selected.map_err(|failure| source.map_error(&failure))?;
         source.check_shared(query.offset, selected.fetched.next_offset)?;
         source.authorize_and_count(ctx, query.level, selected.picking.bytes)?;
@@ -75,7 +79,7 @@ pub async fn find(
         source.cluster_node.refresh_config(&source.partition);
         let wait_until = Instant::now() + wait.min(limits::FETCH_WAIT_MAX);
         let query = FindQuery { terms, offset, except, wait_until, level, deadline };
-        let found = source.partition.find(&query, memory).boxed().await;
+        let found = source.partition.events().find(&query, memory).boxed().await;
         let found = found.map_err(|failure| source.map_error(&failure))?;
         source.authorize_and_count(ctx, level, found.picking.bytes)?;
         Ok(found)

@@ -52,7 +52,7 @@ pub async fn read_key(
         let may_be_building = source.may_be_building();
         let query =
             KeyQuery { key, after_version, backward, bytes_max, level, deadline, may_be_building };
-        let found = source.partition.read_key(query, memory).boxed().await;
+        let found = source.partition.keys().read_key(query, memory).boxed().await;
         let found = found.map_err(|failure| source.map_error(&failure))?;
         source.authorize_and_count(ctx, level, found.record_set.len())?;
         Ok(found)
@@ -69,7 +69,7 @@ pub async fn erased_version(ctx: &RequestContext, request: ApiResult<ReadKey>) -
         let may_be_building = source.may_be_building();
         let query =
             KeyQuery { key, after_version, backward, bytes_max, level, deadline, may_be_building };
-        let found = source.partition.erased_version(&query).boxed().await;
+        let found = source.partition.keys().erased_version(&query).boxed().await;
         let found = found.map_err(|failure| source.map_error(&failure))?;
         source.authorize_and_count(ctx, level, 0)?;
         Ok(match found {
@@ -100,7 +100,7 @@ pub async fn list_keys(
         let keys_max = keys_max.clamp(1, limits::KEYS_LISTED_MAX);
         let may_be_building = source.may_be_building();
         let query = KeyListQuery { cursor, keys_max, level, deadline, may_be_building };
-        let listed = source.partition.list_keys(query, memory).boxed().await;
+        let listed = source.partition.keys().list_keys(query, memory).boxed().await;
         let listed = listed.map_err(|failure| source.map_error(&failure))?;
         source.authorize_and_count(
             ctx,

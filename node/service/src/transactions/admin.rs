@@ -109,7 +109,7 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<Concern> {
     let mut ages = BTreeMap::new();
     for replica in node.registry().all() {
         if let Some(partition) = replica.partition().filter(|partition| partition.leads())
-            && let Some(oldest) = partition.open_transactions().oldest()
+            && let Some(oldest) = partition.transactions().open_transactions().oldest()
         {
             let age = Duration::from_millis(node.clock().now_ms().saturating_sub(oldest.time.ms()));
             let longest =

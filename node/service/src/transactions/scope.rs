@@ -95,6 +95,7 @@ impl Scope {
                 let session =
                     session.ok_or_else(|| ApiError::of_batch(&BatchError::Transactional))?;
                 let open = partition
+                    .transactions()
                     .open_transactions()
                     .of(session.producer)
                     .map(|it| it.transaction.clone());

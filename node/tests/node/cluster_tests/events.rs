@@ -36,7 +36,7 @@ async fn offsets_of(partition: &Partition, link: Link, value: u64) -> Vec<u64> {
             level: Level::Linearizable,
             deadline: deadline_in(10),
         };
-        let found = partition.find(&query, &mut Reservation::unshared()).await.unwrap();
+        let found = partition.events().find(&query, &mut Reservation::unshared()).await.unwrap();
         offsets.extend(found.picking.records.iter().map(|picked| picked.offset));
         offset = found.next_offset;
         (offset == found.high_watermark).then_some(())

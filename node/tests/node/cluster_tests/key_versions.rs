@@ -75,7 +75,8 @@ async fn read_key(
             level,
             deadline: deadline_in(10),
         };
-        let read = partition.read_key(query, &mut node_partition::Reservation::unshared()).await?;
+        let read =
+            partition.keys().read_key(query, &mut node_partition::Reservation::unshared()).await?;
         let batch = (!read.record_set.is_empty()).then(|| quipu_batch::decode(read.record_set));
         for record in batch.into_iter().flat_map(|records| records.expect("well-formed")) {
             let value = record.record.value.expect("a value");

@@ -85,7 +85,7 @@ async fn select(
         deadline,
     };
     let filter = Filter::new(filter).unwrap();
-    let read = partition.select(query, &filter, 0, &mut Reservation::unshared()).await?;
+    let read = partition.events().select(query, &filter, 0, &mut Reservation::unshared()).await?;
     Ok((
         read.picking.records.iter().map(|record| record.offset).collect(),
         read.fetched.next_offset,
