@@ -26,7 +26,7 @@ pub(crate) async fn last_append_ms(
     let mut step_ms = STEP_MS;
     'search: while latest_ms - earliest_ms.unwrap_or(0) > STEP_MS {
         let guess_ms =
-            earliest_ms.map_or((latest_ms - step_ms).max(0), |it| latest_ms.midpoint(it));
+            earliest_ms.map_or((latest_ms - step_ms).max(0), |ms| latest_ms.midpoint(ms));
         step_ms = step_ms.saturating_mul(8);
         for span in spans {
             if span.first_since(client, guess_ms).await? < span.end_offset {
@@ -59,9 +59,10 @@ pub(crate) async fn limit_times(
     if span.first_since(client, greatest_ms).await? <= times[0].0 {
         return Ok(());
     }
-    let (mut next_ms, mut appended_ms): (Option<i64>, _) = (None, now_ms);
+    let mut next_ms: Option<i64> = None;
+    let mut appended_ms = now_ms;
     for (offset, time_ms) in times.into_iter().rev() {
-        let is_suspect = next_ms.is_none_or(|it| *time_ms > it + lateness_ms.max(DISORDER_MS_MIN));
+        let is_suspect = next_ms.is_none_or(|ms| *time_ms > ms + lateness_ms.max(DISORDER_MS_MIN));
         if is_suspect
             && (*time_ms > appended_ms || span.first_since(client, *time_ms).await? > offset)
         {

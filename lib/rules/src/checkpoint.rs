@@ -87,13 +87,13 @@ impl Checkpoint {
         lineage: &Lineage,
         (partition, offset): (u32, u64),
     ) -> bool {
-        let keys = |it: &Lineage| {
-            Vec::from_iter(it.ends(partition).map(|(id, _)| offset_key(id, partition)))
+        let keys = |input: &Lineage| {
+            Vec::from_iter(input.ends(partition).map(|(id, _)| offset_key(id, partition)))
         };
         let is_live = |key| inputs.iter().any(|input| keys(input).contains(key));
         let suffix = offset_key("", partition);
         let mut equal =
-            self.offsets.iter().filter(|(key, it)| **it == offset && key.ends_with(&suffix));
+            self.offsets.iter().filter(|(key, stored)| **stored == offset && key.ends_with(&suffix));
         !keys(lineage).iter().any(|key| self.offsets.contains_key(key))
             && equal.any(|(key, _)| !is_live(key))
     }
@@ -162,7 +162,8 @@ impl Registration {
         rule: &Rule,
         now_ms: i64,
     ) -> Result<Registration, RunError> {
-        let (shape, partitioned) = (rule.shape(), rule.is_partitioned());
+        let shape = rule.shape();
+        let partitioned = rule.is_partitioned();
         let (mut key, known) =
             Versioned::read::<Registration>(client, rules.tasks_topic(), rule.name.clone()).await?;
         let started_ms = match known {

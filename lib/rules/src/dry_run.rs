@@ -38,7 +38,7 @@ impl<'a> DryRun<'a> {
         let limits = Limits { record_bytes_max: usize::MAX, needs_key: false };
         let engines = (0..).zip(&rules.rules);
         let engines =
-            engines.map(|(seed, it)| Engine::new(it.clone(), Progress::default(), limits, seed));
+            engines.map(|(seed, rule)| Engine::new(rule.clone(), Progress::default(), limits, seed));
         DryRun {
             rules,
             engines: engines.collect(),
@@ -67,7 +67,7 @@ impl<'a> DryRun<'a> {
         if self.rules.rules.iter().any(|rule| source.as_deref() == Some(rule.source.as_bytes())) {
             return Ok(());
         }
-        let reached_ms = reached_ms.map(|it| it.min(self.now_ms));
+        let reached_ms = reached_ms.map(|ms| ms.min(self.now_ms));
         if let Some(time_ms) = reached_ms {
             self.fire_until(time_ms)?;
         }
@@ -82,7 +82,7 @@ impl<'a> DryRun<'a> {
     pub fn finish(&mut self) -> Result<(), RunError> {
         // An output may set a timer in the next rule, and so on for ever if rules form a cycle.
         for _ in 0..self.engines.len() {
-            let last_ms = self.engines.iter().filter_map(|it| it.store.last_timer_ms()).max();
+            let last_ms = self.engines.iter().filter_map(|engine| engine.store.last_timer_ms()).max();
             let Some(time_ms) = last_ms else { break };
             self.now_ms = self.now_ms.max(time_ms);
             self.fire_until(time_ms)?;
@@ -105,7 +105,7 @@ impl<'a> DryRun<'a> {
     fn fire_until(&mut self, time_ms: i64) -> Result<(), RunError> {
         loop {
             let timers =
-                self.engines.iter_mut().filter_map(|it| Some((it.store.next_timer()?.0, it)));
+                self.engines.iter_mut().filter_map(|engine| Some((engine.store.next_timer()?.0, engine)));
             match timers.min_by_key(|(due_ms, _)| *due_ms) {
                 Some((due_ms, engine)) if due_ms <= time_ms => engine.fire_next(due_ms),
                 _ => return Ok(()),
@@ -115,8 +115,8 @@ impl<'a> DryRun<'a> {
     }
 
     fn offer<'e>(&mut self, topic: &str, event: &dyn Fn() -> Event<'e>, reached_ms: Option<i64>) {
-        for engine in self.engines.iter_mut().filter(|it| it.rule.from.iter().any(|it| it == topic))
-        {
+        let engines = self.engines.iter_mut();
+        for engine in engines.filter(|engine| engine.rule.from.iter().any(|input| input == topic)) {
             // Each rule gets its own, since an event remembers what could not be read.
             let time_ms = checked_time(&event(), self.now_ms);
             engine.advance(reached_ms);
@@ -146,7 +146,7 @@ impl<'a> DryRun<'a> {
                 leader_epoch: 0,
             };
             // An output is never ahead of the event or timer that it stems from.
-            let reached_ms = self.engines.iter().filter_map(|it| it.progress.time_ms).max();
+            let reached_ms = self.engines.iter().filter_map(|engine| engine.progress.time_ms).max();
             self.offer(
                 &record.topic,
                 &|| Event::new(0, record.view()),
@@ -166,13 +166,14 @@ impl History {
     /// # Errors
     /// If another topic is missing, or the cluster does not answer.
     pub async fn open(client: &Client, rules: &Rules) -> Result<History, RunError> {
-        let (mut starts, mut ends) = (Vec::new(), Vec::new());
+        let mut starts = Vec::new();
+        let mut ends = Vec::new();
         for name in rules.inputs() {
             let topic = match client.admin().describe_topic(name).await {
                 Err(AdminError::UnknownTopic { .. }) if rules.writes(name) => continue,
                 described => described?,
             };
-            for partition in topic.partitions.iter().map(|it| it.partition) {
+            for partition in topic.partitions.iter().map(|described| described.partition) {
                 let offsets = client.list_offsets(name, partition, Position::Earliest).await?;
                 let start = GroupOffset::new(name, partition, offsets.offset);
                 starts.push((topic.topic_id.clone(), start));
@@ -203,6 +204,6 @@ impl History {
             }
             self.inputs.pop(at);
         }
-        Ok(self.inputs.positions().iter().zip(&self.ends).any(|(it, end)| it.offset < *end))
+        Ok(self.inputs.positions().iter().zip(&self.ends).any(|(position, end)| position.offset < *end))
     }
 }

@@ -19,7 +19,8 @@ pub(crate) struct Erased {
 }
 
 impl Erased {
-    /// Returns once no read has the erased events. `None` if the node can't tell.
+    /// Lists the erasures after `after_id`, once their events can no longer be read. `None` if the
+    /// node can't list them.
     pub(crate) async fn after(
         client: &Client,
         topics: &[&str],

@@ -42,9 +42,10 @@ impl Rules {
             return Err(fault(text, 0, "a file of rules has at most 1 MiB"));
         }
         let root = DeTable::parse(text)
-            .map_err(|error| fault(text, error.span().map_or(0, |it| it.start), error.message()))?;
+            .map_err(|error| fault(text, error.span().map_or(0, |span| span.start), error.message()))?;
         let mut root = Table::new(text, 0, root.get_ref());
-        let (name, tables) = (root.take("name"), root.take("rules"));
+        let name = root.take("name");
+        let tables = root.take("rules");
         root.finish()?;
         let missing = |what| fault(text, 0, format!("the file needs {what}"));
         let name = name.ok_or_else(|| missing("a name, such as `name = \"shop\"`"))?;
@@ -61,7 +62,7 @@ impl Rules {
                 line,
                 cause: format!("rule {rule}: {cause}"),
             };
-            root.table(table).and_then(|mut it| it.rule(name, rule)).map_err(named)
+            root.table(table).and_then(|mut table| table.rule(name, rule)).map_err(named)
         });
         Ok(Rules::new(name, rules.collect::<Result<_, _>>()?))
     }
@@ -82,7 +83,7 @@ impl<'a> Table<'a> {
         }
         let from = Vec::from_iter(self.need("from", Self::strings)?);
         let filter = self.get("where", Self::filter)?;
-        let start = self.get("start", |table, it| table.word(it, &["earliest", "latest"]))?;
+        let start = self.get("start", |table, value| table.word(value, &["earliest", "latest"]))?;
         let kind = self.kind(kinds.first().copied())?;
         let (by, lateness_ms) = match kind {
             Kind::Route | Kind::Webhook(_) => (None, Some(0)),
@@ -104,7 +105,8 @@ impl<'a> Table<'a> {
             Ok(expression)
         };
         let event_type = self.get("type", Self::string)?.map(str::to_owned);
-        let (key, data) = (self.get("key", expression)?, self.get("data", expression)?);
+        let key = self.get("key", expression)?;
+        let data = self.get("data", expression)?;
         let (to, late, errors) = match &kind {
             Kind::Webhook(webhook) => (webhook.url.origin().ascii_serialization(), None, None),
             _ => (
@@ -135,7 +137,7 @@ impl<'a> Table<'a> {
     }
 
     fn kind(&mut self, key: Option<&str>) -> Result<Kind, FileError> {
-        let fold = |table: &Self, it| table.cel(it, Fold::new);
+        let fold = |table: &Self, value| table.cel(value, Fold::new);
         Ok(match key {
             None => {
                 self.asked.extend(KINDS);
@@ -148,7 +150,7 @@ impl<'a> Table<'a> {
             },
             Some("when") => Kind::Threshold {
                 when: self
-                    .need("when", |it, when| it.cel(when, |cel| Expression::new(cel, true)))?,
+                    .need("when", |table, when| table.cel(when, |cel| Expression::new(cel, true)))?,
                 fold: self.need("fold", fold)?,
             },
             Some("match") => Kind::Match {
@@ -170,7 +172,7 @@ impl<'a> Table<'a> {
         if parts.len() < 2 {
             return Err(self.fault(value, "`match` names at least two conditions"));
         }
-        parts.into_iter().map(|(name, it)| Ok((name.to_owned(), self.filter(it)?))).collect()
+        parts.into_iter().map(|(name, value)| Ok((name.to_owned(), self.filter(value)?))).collect()
     }
 
     fn machine(&mut self) -> Result<Machine, FileError> {
@@ -191,7 +193,7 @@ impl<'a> Table<'a> {
                 self.fault(nested, "write a state with a dot in quotes: \"order.paid\" = …")
             );
         }
-        let next = states.iter().map(|(name, it)| Ok(((*name).to_owned(), known(self, it)?)));
+        let next = states.iter().map(|(name, value)| Ok(((*name).to_owned(), known(self, value)?)));
         let next = next.collect::<Result<_, FileError>>()?;
         let state_of = self.get("state_of", Self::expression)?;
         let state_of = state_of.unwrap_or_else(|| Expression::new("type", false).expect("a name"));
@@ -205,14 +207,14 @@ impl<'a> Table<'a> {
                 .ok_or_else(|| table.fault(value, "expected a URL with http:// or https://"))
         })?;
         let duration =
-            |table: &Self, it| Ok(Duration::from_millis(table.span_ms(it)?.unsigned_abs()));
+            |table: &Self, value| Ok(Duration::from_millis(table.span_ms(value)?.unsigned_abs()));
         let mut number =
-            |key, range: RangeInclusive<u32>| self.get(key, |it, value| it.number(value, range));
+            |key, range: RangeInclusive<u32>| self.get(key, |table, value| table.number(value, range));
         let calls_per_second = number("rate", 1..=1_000_000)?;
         let at_once = number("at_once", 1..=10_000)?.unwrap_or(16);
         let attempts = number("attempts", 1..=1_000_000)?.unwrap_or(8);
         let initial = self.get("backoff", duration)?.unwrap_or(Duration::from_secs(1));
-        let word = self.get("after_failure", |table, it| table.word(it, &["wait", "continue"]))?;
+        let word = self.get("after_failure", |table, value| table.word(value, &["wait", "continue"]))?;
         let waits = word != Some("continue");
         let handler = HandlerConfig {
             // So no call waits for the rate longer than a second.
@@ -276,7 +278,7 @@ impl<'a> Table<'a> {
     /// Reads one string, or a list of at least one.
     fn strings(&self, value: Value<'a>) -> Result<BTreeSet<String>, FileError> {
         match value.get_ref().as_array().filter(|items| !items.is_empty()) {
-            Some(items) => items.iter().map(|it| self.string(it).map(str::to_owned)).collect(),
+            Some(items) => items.iter().map(|item| self.string(item).map(str::to_owned)).collect(),
             None => Ok([self.string(value)?.to_owned()].into()),
         }
     }
@@ -288,15 +290,15 @@ impl<'a> Table<'a> {
 
     fn number(&self, value: Value<'a>, range: RangeInclusive<u32>) -> Result<u32, FileError> {
         let integer = value.get_ref().as_integer();
-        let number = integer.and_then(|it| u32::from_str_radix(it.as_str(), it.radix()).ok());
+        let number = integer.and_then(|digits| u32::from_str_radix(digits.as_str(), digits.radix()).ok());
         let what = format!("a whole number from {} to {}", range.start(), range.end());
-        number.filter(|it| range.contains(it)).ok_or_else(|| self.expected(value, &what))
+        number.filter(|number| range.contains(number)).ok_or_else(|| self.expected(value, &what))
     }
 
     fn duration_ms(&self, value: Value<'a>) -> Result<i64, FileError> {
         let span = value.get_ref().as_str().and_then(|text| text.parse::<Span>().ok());
-        let duration = span.and_then(|it| it.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
-        let ms = duration.as_ref().map(SignedDuration::as_millis).and_then(|it| it.try_into().ok());
+        let duration = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
+        let ms = duration.as_ref().map(SignedDuration::as_millis).and_then(|ms| ms.try_into().ok());
         ms.filter(|ms| (0..=DURATION_MS_MAX).contains(ms)).ok_or_else(|| {
             self.expected(value, "a time such as \"500ms\", \"5m\", \"1h\" or \"7d\"")
         })
@@ -412,6 +414,6 @@ mod tests {
         });
         let rules = Rules::parse(&format!("name = 'x'\n{}", edges.concat())).unwrap();
         let upstream = rules.upstream(&rules.rules[3]);
-        assert_eq!(Vec::from_iter(upstream.iter().map(|it| &it.name)), ["ab", "bc", "cd"]);
+        assert_eq!(Vec::from_iter(upstream.iter().map(|rule| &rule.name)), ["ab", "bc", "cd"]);
     }
 }

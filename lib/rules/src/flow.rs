@@ -78,7 +78,8 @@ impl Flow {
         };
         let topics = Topics::describe(client, rules).await?;
         let measured = rules.rules.iter().map(async |rule| {
-            let (began, first) = (Instant::now(), sample(client, rules, &topics, rule).await?);
+            let began = Instant::now();
+            let first = sample(client, rules, &topics, rule).await?;
             sleep(SAMPLE_PAUSE).await;
             let seconds = began.elapsed().as_secs_f64();
             let last = sample(client, rules, &topics, rule).await?;
@@ -91,7 +92,7 @@ impl Flow {
         });
         let mut flow = Flow::of(rules);
         let measured = futures::future::try_join_all(measured).await?;
-        flow.rules.iter_mut().zip(measured).for_each(|(step, it)| step.figures = Some(it));
+        flow.rules.iter_mut().zip(measured).for_each(|(step, figures)| step.figures = Some(figures));
         Ok(Some(flow))
     }
 
@@ -107,9 +108,9 @@ impl Flow {
             let label = figures.as_ref().map_or_else(String::new, Figures::label);
             lines.push(format!("r{at}[\"{name}: {kind}{label}\"]"));
             let rate =
-                |rate: Option<f64>| rate.map_or_else(String::new, |it| format!("|{it:.0}/s|"));
+                |rate: Option<f64>| rate.map_or_else(String::new, |rate| format!("|{rate:.0}/s|"));
             lines.extend(from.iter().map(|topic| format!("t{} --> r{at}", number(topic))));
-            let emit_rate = rate(figures.as_ref().and_then(|it| it.emit_rate));
+            let emit_rate = rate(figures.as_ref().and_then(|figures| figures.emit_rate));
             lines.push(format!("r{at} -->{emit_rate} t{}", number(to)));
         }
         lines.join("\n  ") + "\n"
@@ -142,8 +143,8 @@ async fn sample(
     };
     lags.retain(|lag| rule.from.contains(&lag.topic));
     let mut figures = Figures {
-        lag: lags.iter().map(|it| it.lag).sum::<Option<u64>>().filter(|_| !lags.is_empty()),
-        offset_sum: lags.iter().filter_map(|it| it.group_offset).sum(),
+        lag: lags.iter().map(|partition| partition.lag).sum::<Option<u64>>().filter(|_| !lags.is_empty()),
+        offset_sum: lags.iter().filter_map(|partition| partition.group_offset).sum(),
         counts: (!matches!(rule.kind, Kind::Webhook(_))).then(Counts::default),
         ..Figures::default()
     };

@@ -101,7 +101,7 @@ impl Inputs {
         max_wait: Duration,
         now_ms: i64,
     ) -> Result<bool, ReadError> {
-        if self.has_fetched && self.partitions.iter().all(|it| it.ended_in == self.round) {
+        if self.has_fetched && self.partitions.iter().all(|partition| partition.ended_in == self.round) {
             sleep(LINGER).await;
         }
         self.round += 1;
@@ -113,12 +113,12 @@ impl Inputs {
         let options = FetchOptions { max_bytes, min_bytes: 1, max_wait, ..FetchOptions::default() };
         let Inputs { ref client, round, order, .. } = *self;
         let this = &Round { client, options, number: round, began_ms: now_ms, order };
-        let wanting = self.partitions.iter_mut().filter(|it| it.queue.bytes() < bytes / 2);
-        let fetches = Vec::from_iter(wanting.map(|it| it.fetch(this)));
+        let wanting = self.partitions.iter_mut().filter(|partition| partition.queue.bytes() < bytes / 2);
+        let fetches = Vec::from_iter(wanting.map(|partition| partition.fetch(this)));
         let missed: Vec<u64> =
             stream::iter(fetches).buffer_unordered(FETCHES_AT_ONCE).try_collect().await?;
         self.missed_count += missed.iter().sum::<u64>();
-        self.has_fetched = self.partitions.iter().any(|it| it.queue.last_round() == Some(round));
+        self.has_fetched = self.partitions.iter().any(|partition| partition.queue.last_round() == Some(round));
         Ok(self.has_fetched)
     }
 
@@ -126,13 +126,13 @@ impl Inputs {
     /// round must come first.
     pub(crate) fn peek(&self) -> Option<(usize, &str, &Fetch)> {
         let heads = self.partitions.iter().enumerate();
-        let heads = heads.filter_map(|(at, it)| Some((at, it.topic.as_str(), it.queue.front()?)));
+        let heads = heads.filter_map(|(at, partition)| Some((at, partition.topic.as_str(), partition.queue.front()?)));
         let next @ (.., head) = heads.min_by_key(|(.., head)| head.times().reached_ms)?;
         let Order::ByTime { lateness_ms, waits } = self.order else { return Some(next) };
         let held_ms = head.times().reached_ms.filter(|_| waits);
-        let until_ms = held_ms.map_or(i64::MIN, |it| it + lateness_ms);
-        let has_ended = |it: &Partition| it.ended_in > head.round && it.ended_ms >= until_ms;
-        self.partitions.iter().all(|it| !it.queue.is_empty() || has_ended(it)).then_some(next)
+        let until_ms = held_ms.map_or(i64::MIN, |ms| ms + lateness_ms);
+        let has_ended = |partition: &Partition| partition.ended_in > head.round && partition.ended_ms >= until_ms;
+        self.partitions.iter().all(|partition| !partition.queue.is_empty() || has_ended(partition)).then_some(next)
     }
 
     /// Drops the event that [`Inputs::peek`] has returned.
@@ -142,38 +142,40 @@ impl Inputs {
 
     /// Has the next round fetch a partition's events again if one of them may be erased.
     pub(crate) fn refetch(&mut self, may_be_erased: impl Fn(&str, &[u8]) -> bool) {
-        for it in &mut self.partitions {
-            if let Some(head) = it.queue.front()
-                && it.queue.keys().any(|key| may_be_erased(&it.topic, key))
+        for partition in &mut self.partitions {
+            if let Some(head) = partition.queue.front()
+                && partition.queue.keys().any(|key| may_be_erased(&partition.topic, key))
             {
-                it.next_offset = head.record().offset;
-                (it.queue, it.ended_in, self.has_fetched) = (Queue::default(), 0, true);
+                partition.next_offset = head.record().offset;
+                partition.queue = Queue::default();
+                partition.ended_in = 0;
+                self.has_fetched = true;
             }
         }
     }
 
     /// Whether a partition has more than the last round could fetch.
     pub(crate) fn is_behind(&self) -> bool {
-        self.partitions.iter().any(|it| it.ended_in < self.round)
+        self.partitions.iter().any(|partition| partition.ended_in < self.round)
     }
 
     /// Returns where an open transaction has held a partition back for at least this time.
     pub(crate) fn held_for(&self, time: Duration) -> Option<String> {
-        let is_held = |it: &&Partition| it.held_since.is_some_and(|since| since.elapsed() >= time);
+        let is_held = |partition: &&Partition| partition.held_since.is_some_and(|since| since.elapsed() >= time);
         let Partition { topic, number, next_offset, .. } = self.partitions.iter().find(is_held)?;
         Some(format!("{topic}/{number}:{next_offset}"))
     }
 
     /// Whether all events from before the last round have been taken.
     pub(crate) fn is_at_end(&self) -> bool {
-        self.partitions.iter().all(|it| it.queue.is_empty() && it.ended_in == self.round)
+        self.partitions.iter().all(|partition| partition.queue.is_empty() && partition.ended_in == self.round)
     }
 
     /// The offsets of the first events that were not taken.
     pub(crate) fn positions(&self) -> Vec<GroupOffset> {
-        let position = |it: &Partition| {
-            let offset = it.queue.front().map_or(it.next_offset, |head| head.record().offset);
-            GroupOffset::new(&it.topic, it.number, offset)
+        let position = |partition: &Partition| {
+            let offset = partition.queue.front().map_or(partition.next_offset, |head| head.record().offset);
+            GroupOffset::new(&partition.topic, partition.number, offset)
         };
         self.partitions.iter().map(position).collect()
     }
@@ -190,7 +192,8 @@ impl Partition {
     async fn fetch(&mut self, round: &Round<'_>) -> Result<u64, ReadError> {
         let Round { client, ref options, began_ms, order, .. } = *round;
         let began_at = Instant::now();
-        let (id, source) = (&self.topic_id, (self.topic.as_str(), self.number));
+        let id = &self.topic_id;
+        let source = (self.topic.as_str(), self.number);
         let fetch = client.fetch_batches_of(id, source, self.next_offset, options.clone());
         let fetched = match Box::pin(fetch).await {
             Err(error @ ReadError::OffsetOutOfRange { log_start_offset, .. })
@@ -208,7 +211,8 @@ impl Partition {
             fetched => fetched?,
         };
         let now_ms = began_ms + began_at.elapsed().as_millis().try_into().unwrap_or(0);
-        let (next_offset, end_offset) = (fetched.next_offset, fetched.high_watermark);
+        let next_offset = fetched.next_offset;
+        let end_offset = fetched.high_watermark;
         let mut fetch =
             Fetch::new(client, (&self.topic, self.number), fetched, round.number).await?;
         let is_held = next_offset == self.next_offset && next_offset < end_offset;

@@ -44,7 +44,8 @@ enum Own {
 /// Checks all topics BEFORE it creates any. A runner needs no permission to create a topic that an
 /// operator has made for it.
 pub(crate) async fn prepare(client: &Client, rules: &Rules) -> Result<(), RunError> {
-    let (mut missing, mut flow) = (Vec::new(), Json::Null);
+    let mut missing = Vec::new();
+    let mut flow = Json::Null;
     for own in [Own::Tasks, Own::State, Own::Rejected] {
         if !own.is_used(rules) {
             continue;
@@ -82,7 +83,8 @@ pub(crate) async fn declare_copies(
     rules: &Rules,
     report: &(dyn Fn(&str) + Sync),
 ) -> Result<bool, RunError> {
-    let (state, mut holders) = (rules.state_topic(), BTreeMap::<&str, BTreeSet<&str>>::new());
+    let state = rules.state_topic();
+    let mut holders = BTreeMap::<&str, BTreeSet<&str>>::new();
     for rule in rules.rules.iter().filter(|rule| !rule.outputs().is_empty()) {
         let rejected = [rule.late_topic.as_str(), rule.error_topic.as_str()];
         for holder in rejected.into_iter().chain(rule.has_state().then_some(state.as_str())) {
@@ -90,7 +92,8 @@ pub(crate) async fn declare_copies(
         }
     }
     for (holder, origins) in holders {
-        let (admin, origins) = (client.admin(), Vec::from_iter(origins));
+        let admin = client.admin();
+        let origins = Vec::from_iter(origins);
         match admin.declare_copies(holder, &origins).await.map_err(RunError::from) {
             Ok(true) => {}
             Ok(false) => return Ok(false),
@@ -123,7 +126,7 @@ impl Own {
         if self == Own::Rejected { 1 } else { SLOTS }
     }
 
-    /// The first that the runner may see tells an empty topic of the runners from the user's.
+    /// The first setting that the runner may see tells its own empty topic from a user's.
     fn settings(self) -> &'static [Setting] {
         match self {
             Own::Tasks => &[COMPACTED, INDEXED, SEGMENT_BYTES, SEGMENT_MS],
@@ -177,7 +180,7 @@ impl Own {
     fn is_listed(self, name: &str, flow: &Json) -> bool {
         let Some(rules) = flow["rules"].as_array() else { return false };
         let has_kind_but =
-            |kinds: &[&str]| rules.iter().any(|rule| kinds.iter().all(|it| rule["kind"] != *it));
+            |kinds: &[&str]| rules.iter().any(|rule| kinds.iter().all(|kind| rule["kind"] != *kind));
         match (self, flow[LISTED].as_array()) {
             (Own::Tasks, _) => true,
             (_, Some(listed)) => listed.iter().any(|listed| listed == name),
@@ -205,7 +208,7 @@ impl Own {
             }
             Own::Rejected => {
                 record.header("ce_rejected").is_some()
-                    && record.header(names::SOURCE).is_some_and(|it| it.starts_with(b"/rules/"))
+                    && record.header(names::SOURCE).is_some_and(|source| source.starts_with(b"/rules/"))
             }
         }
     }

@@ -41,8 +41,8 @@ pub(crate) struct Fetch {
 pub(crate) struct Times {
     /// The event's [`checked_time`].
     pub(crate) own_ms: Option<i64>,
-    /// The time that a rule reaches with it: that, or its append's if that is earlier. Events are
-    /// merged by this, and one without it goes first.
+    /// The time to which the event advances a rule: the earlier of `own_ms` and its append time.
+    /// Events are merged by this time, and an event without one goes first.
     pub(crate) reached_ms: Option<i64>,
 }
 
@@ -71,7 +71,7 @@ impl Queue {
 
     /// The keys of all events that are not taken.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let rest = self.fetches.iter().map(|it| &it.records.borrow_dependent()[it.taken_count..]);
+        let rest = self.fetches.iter().map(|fetch| &fetch.records.borrow_dependent()[fetch.taken_count..]);
         rest.flatten().filter_map(|record| record.key)
     }
 

@@ -32,7 +32,7 @@ pub(crate) struct Rule {
     pub(crate) output: Output,
     pub(crate) late_topic: String,
     pub(crate) error_topic: String,
-    /// One of those two is `NAME.rejected` because the file names none.
+    /// `late_topic` or `error_topic` is `NAME.rejected`, because the file names none.
     pub(crate) rejects_to_default: bool,
     /// Its outputs reach a rule with a state, which needs them in the order of their times.
     pub(crate) feeds_state: bool,
@@ -77,7 +77,7 @@ pub(crate) struct Webhook {
     pub(crate) url: reqwest::Url,
     /// The environment variable with the key that signs.
     pub(crate) secret_variable: String,
-    /// The one with the value of the header `Authorization`.
+    /// The environment variable with the value of the header `Authorization`.
     pub(crate) authorization_variable: Option<String>,
     pub(crate) calls_per_second: Option<u32>,
     pub(crate) timeout: Duration,
@@ -88,7 +88,7 @@ impl Rules {
     pub(crate) fn new(name: &str, mut rules: Vec<Rule>) -> Rules {
         let of_states = rules.iter().filter(|rule| rule.has_state());
         let feeding = of_states
-            .flat_map(|rule| reaching(&rules, rule).into_iter().filter(|it| it.name != rule.name));
+            .flat_map(|rule| reaching(&rules, rule).into_iter().filter(|other| other.name != rule.name));
         let feeding = BTreeSet::from_iter(feeding.map(|rule| rule.name.clone()));
         rules.iter_mut().for_each(|rule| rule.feeds_state = feeding.contains(&rule.name));
         Rules { name: name.to_owned(), rules: rules.into_iter().map(Arc::new).collect() }
@@ -127,9 +127,9 @@ impl Rules {
     /// Returns the rules whose outputs reach `rule`, each after those that reach it. Rules that it
     /// reaches in turn are left out, since they would wait for each other.
     pub(crate) fn upstream<'a>(&'a self, rule: &'a Rule) -> Vec<&'a Rule> {
-        let reaching = |rule| reaching(self.rules.iter().map(|it| &**it), rule);
+        let reaching = |rule| reaching(self.rules.iter().map(|shared| &**shared), rule);
         let mut upstream = reaching(rule);
-        upstream.retain(|other| reaching(other).iter().all(|it| it.name != rule.name));
+        upstream.retain(|other| reaching(other).iter().all(|source| source.name != rule.name));
         upstream.sort_by_cached_key(|other| reaching(other).len());
         upstream
     }
@@ -199,7 +199,8 @@ impl Kind {
 
 /// Returns the rules whose outputs reach `rule`, directly or through others.
 fn reaching<'a>(all: impl IntoIterator<Item = &'a Rule>, rule: &'a Rule) -> Vec<&'a Rule> {
-    let (mut topics, mut rest) = (BTreeSet::from_iter(&rule.from), Vec::from_iter(all));
+    let mut topics = BTreeSet::from_iter(&rule.from);
+    let mut rest = Vec::from_iter(all);
     let mut found = Vec::new();
     while let Some(at) = rest.iter().position(|other| topics.contains(&other.output.to)) {
         let other = rest.remove(at);

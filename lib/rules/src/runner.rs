@@ -57,7 +57,7 @@ pub(crate) struct Context {
     pub(crate) options: RunOptions,
     /// Whether the cluster knew `copies.of` at the start.
     has_declared: bool,
-    /// Has the topics described again before that is due.
+    /// Makes the runner describe its topics again at once, without waiting for `DESCRIBE_EVERY`.
     outdated: Arc<Notify>,
     clock: Clock,
     /// When each rule first started.
@@ -94,9 +94,11 @@ pub async fn run(
         () = &mut stop => return Ok(()),
         context = Box::pin(Context::new(client, rules, options)) => Arc::new(context?),
     };
-    let (stops_webhooks, mut webhooks) = (watch::Sender::new(()), JoinSet::new());
+    let stops_webhooks = watch::Sender::new(());
+    let mut webhooks = JoinSet::new();
     for (rule, caller) in callers {
-        let (context, stopped) = (context.clone(), stops_webhooks.subscribe());
+        let context = context.clone();
+        let stopped = stops_webhooks.subscribe();
         webhooks.spawn(async move {
             caller.run(&context, &rule, stopped).await.map_err(|error| of_rule(&rule, error))
         });
@@ -127,7 +129,8 @@ async fn run_tasks(
     member: &mut GroupConsumer,
     reassigned: &Notify,
 ) -> Result<Infallible, RunError> {
-    let (mut running, outdated) = (Running::default(), context.outdated.clone());
+    let mut running = Running::default();
+    let outdated = context.outdated.clone();
     let mut describe = interval_at(Instant::now() + DESCRIBE_EVERY, DESCRIBE_EVERY);
     let mut has_declared = context.has_declared;
     describe.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -169,12 +172,13 @@ async fn run_tasks(
 impl Running {
     fn follow(&mut self, context: &Arc<Context>, member: &GroupConsumer) {
         let slots = member.assignment();
-        let (mut earlier, mut count) = (std::mem::take(&mut self.handles), 0);
+        let mut earlier = std::mem::take(&mut self.handles);
+        let mut count = 0;
         for (at, rule) in context.rules.rules.iter().enumerate() {
             let numbers = 0..context.topics.task_count(rule);
             count += numbers.len();
             for number in
-                numbers.filter(|it| slots.iter().any(|own| own.partition == slot(&rule.name, *it)))
+                numbers.filter(|number| slots.iter().any(|own| own.partition == slot(&rule.name, *number)))
             {
                 let start =
                     || self.failures.spawn(keep_running(context.clone(), rule.clone(), number));

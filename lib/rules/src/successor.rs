@@ -32,7 +32,7 @@ where
             }
         } else if !known.topic_id.is_empty()
             && let Ok(Some(new)) = timeout(CALL_WITHIN, connect()).await
-            && lineage(&new, rules).await.is_some_and(|it| descends(&it, &known))
+            && lineage(&new, rules).await.is_some_and(|found| descends(&found, &known))
         {
             return new;
         }
@@ -45,7 +45,8 @@ fn descends(lineage: &Lineage, from: &Lineage) -> bool {
 }
 
 async fn lineage(client: &Client, rules: &Rules) -> Option<Lineage> {
-    let (admin, topic) = (client.admin(), rules.tasks_topic());
+    let admin = client.admin();
+    let topic = rules.tasks_topic();
     let described = timeout(CALL_WITHIN, Box::pin(admin.describe_with_lineage(&topic))).await;
     Some(described.ok()?.ok()?.1)
 }

@@ -19,7 +19,8 @@ pub(crate) async fn catch_up(
     upstream: &Rule,
 ) -> Result<(), RunError> {
     let Context { client, rules, topics, .. } = context;
-    let (began, partitions) = (Instant::now(), topics.inputs(upstream));
+    let began = Instant::now();
+    let partitions = topics.inputs(upstream);
     let ends = partitions.iter().map(|TopicPartition { topic, partition }| async move {
         let ends = client.list_offsets(topic, *partition, Position::Latest).await?;
         Ok::<_, RunError>((topic, *partition, ends.high_watermark))
@@ -40,7 +41,8 @@ pub(crate) async fn catch_up(
         }
         let Some((topic, number, end)) = unread.first() else { return Ok(()) };
         if began.elapsed() >= WAIT_SILENT_MAX {
-            let (name, seconds) = (&upstream.name, began.elapsed().as_secs());
+            let name = &upstream.name;
+            let seconds = began.elapsed().as_secs();
             let text = format!(
                 "it has waited {seconds} s for rule {name} to reach {topic}/{number}:{end}"
             );
@@ -59,5 +61,6 @@ pub(crate) async fn group_offsets(
 }
 
 pub(crate) fn offset_in(offsets: &[GroupOffset], topic: &str, partition: u32) -> Option<u64> {
-    offsets.iter().find(|it| it.partition == partition && it.topic == topic).map(|it| it.offset)
+    let found = offsets.iter().find(|entry| entry.partition == partition && entry.topic == topic);
+    found.map(|entry| entry.offset)
 }

@@ -22,7 +22,7 @@ use node_runtime::limits;
 
 pub(super) struct Bases {
     by_group: Mutex<BTreeMap<GroupId, State>>,
-    /// Of the backup that those are for.
+    /// The folder of the backup that the bases in `by_group` belong to.
     folder: Mutex<Option<ClusterId>>,
     /// Why the store has not taken a group's last base.
     failures: Mutex<BTreeMap<GroupId, String>>,
@@ -32,14 +32,15 @@ pub(super) struct Bases {
 enum State {
     Uploading,
     Finished(Chain),
-    /// It was finished BEFORE the marks of the current round.
+    /// The base was finished BEFORE the marks of the current round.
     Released(Chain),
 }
 
 /// Why a group gets a base.
 #[derive(Clone, Copy)]
 pub(super) struct Need {
-    /// It has no chain, or an old or damaged one. The base gets the entries after its snapshot too.
+    /// The group has no chain, or an old or damaged one. The base then also includes the entries
+    /// after its snapshot.
     pub is_old: bool,
     /// A later snapshot would shorten its chain by much.
     pub is_large: bool,
@@ -79,7 +80,7 @@ impl Bases {
     pub(super) fn released(&self, group: GroupId, current: Option<&Chain>) -> Option<Chain> {
         let by_group = self.by_group.lock();
         let State::Released(base) = by_group.get(&group)? else { return None };
-        let is_newer = |it: &Chain| base.number > it.number && base.generation >= it.generation;
+        let is_newer = |chain: &Chain| base.number > chain.number && base.generation >= chain.generation;
         current.is_none_or(is_newer).then(|| base.clone())
     }
 
@@ -107,7 +108,7 @@ impl Backups {
         now_ms: u64,
     ) {
         let shared = || {
-            chain.chunks.iter().filter(|it| it.end > chain.own_end && it.shared_since_ms.is_some())
+            chain.chunks.iter().filter(|chunk| chunk.end > chain.own_end && chunk.shared_since_ms.is_some())
         };
         let shared_bytes: u64 = shared().map(|chunk| chunk.bytes).sum();
         let all_bytes =
@@ -124,9 +125,9 @@ impl Backups {
             && self.host.metadata().level() >= FeatureLevel::BACKUP_RECORD;
         let is_old = chain.number < group.damaged_number
             || has_erased
-            || shared().any(|it| it.shared_since_ms <= now_ms.checked_sub(after_ms));
+            || shared().any(|chunk| chunk.shared_since_ms <= now_ms.checked_sub(after_ms));
         let partition = replica.partition();
-        let checkpoint_bytes = partition.map_or(u64::MAX, |it| it.config().checkpoint_list.bytes);
+        let checkpoint_bytes = partition.map_or(u64::MAX, |partition| partition.config().checkpoint_list.bytes);
         let is_large = shared_bytes
             >= chain.page_bytes.max(limits::BACKUP_BASE_AFTER_BYTES.min(checkpoint_bytes))
             && partition.is_none_or(|partition| partition.base_start() > chain.start);
@@ -135,9 +136,10 @@ impl Backups {
         }
     }
 
-    /// Does nothing if the group has one under way.
+    /// Starts uploading a base in the background, unless the group has one under way.
     pub(super) fn begin_base(self: &Arc<Self>, replica: &Arc<Replica>, number: u64, need: Need) {
-        let (backups, group) = (self.clone(), replica.raft().group());
+        let backups = self.clone();
+        let group = replica.raft().group();
         let by_group = &mut *self.bases.by_group.lock();
         if by_group.contains_key(&group) {
             return;
@@ -148,7 +150,8 @@ impl Backups {
             let bases = &backups.bases;
             let _permit = bases.permits.acquire().await;
             let base = Box::pin(backups.upload_base(folder, group, number, need)).await;
-            let (by_group, failures) = (&mut *bases.by_group.lock(), &mut *bases.failures.lock());
+            let by_group = &mut *bases.by_group.lock();
+            let failures = &mut *bases.failures.lock();
             let stays = |known: &GroupId| {
                 *known != group && backups.host.registry().replica_id(*known).is_some()
             };
@@ -205,7 +208,8 @@ impl Backups {
                 return Err(not_now("no checkpoint has its segments yet"));
             }
         } else {
-            let (metadata, table) = (self.host.metadata(), replica.groups().cloned());
+            let metadata = self.host.metadata();
+            let table = replica.groups().cloned();
             let encode = move || match table {
                 Some(table) => {
                     let table = table.read();

@@ -22,12 +22,12 @@ use node_runtime::limits;
 pub(super) struct Fence {
     /// A folder, and the successor that this node has seen there.
     seen: Mutex<Option<(ClusterId, ClusterId)>>,
-    /// Set once the node has looked since its start, or has given up waiting for the store.
+    /// Set once the node has checked for a successor since its start, or that check has timed out.
     checked: SetOnce<()>,
 }
 
 impl Backups {
-    /// The cluster that has taken over from this one. Waits for the node's first look.
+    /// The cluster that has taken over from this one. Waits for the node's first fence check.
     pub async fn fenced_by(&self) -> Option<ClusterId> {
         let checked = &self.fence.checked;
         if !checked.initialized() && self.host.archive.is_on() {
@@ -41,10 +41,11 @@ impl Backups {
     pub(super) fn successor(&self) -> Option<ClusterId> {
         let recorded = self.host.metadata().backup().successor;
         let seen = *self.fence.seen.lock();
-        recorded.or(seen.filter(|it| it.0 == self.host.archive.folder()).map(|it| it.1))
+        let seen = seen.filter(|(folder, _)| *folder == self.host.archive.folder());
+        recorded.or(seen.map(|(_, successor)| successor))
     }
 
-    /// Takes what the leader of the rounds has seen.
+    /// Notes the successor that the leader of the rounds has found in `folder`, if any.
     pub(super) fn note_successor(&self, folder: ClusterId, successor: &str) {
         if let Ok(successor) = successor.parse() {
             *self.fence.seen.lock() = Some((folder, ClusterId(successor)));
@@ -62,7 +63,7 @@ impl Backups {
         // The metadata may have no majority, while a partition has one.
         let at_once = async {
             let mut metadata = self.host.watch_metadata();
-            drop(metadata.wait_for(|it| it.settings().object_store().is_some()).await);
+            drop(metadata.wait_for(|state| state.settings().object_store().is_some()).await);
             drop(self.look_for_successor().await);
             std::future::pending().await
         };
@@ -106,7 +107,8 @@ impl Backups {
     /// Names this cluster in the folders of its predecessors, and forgets those that are deleted.
     /// Returns whether one may be left.
     pub(super) async fn has_predecessor(&self) -> bool {
-        let (metadata, mut is_left) = (self.host.metadata(), false);
+        let metadata = self.host.metadata();
+        let mut is_left = false;
         for folder in metadata.backup().predecessors() {
             let is_there = async {
                 let store = self.host.archive.store_of(folder).await?;
@@ -129,7 +131,7 @@ impl Backups {
 
     async fn find_successor(&self, backup: &Backup) -> StepResult<()> {
         let others =
-            backup.successor_ids().await?.into_iter().find(|it| *it != self.host.cluster_id());
+            backup.successor_ids().await?.into_iter().find(|id| *id != self.host.cluster_id());
         if let Some(successor) = others {
             *self.fence.seen.lock() = Some((backup.folder, successor));
         }

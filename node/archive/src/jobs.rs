@@ -19,10 +19,10 @@ use crate::Backups;
 use node_runtime::jobs::{Pause, Tick};
 use node_runtime::limits;
 
-/// Of a failure's text, in characters.
+/// The maximum length of a failure's text, in characters.
 const FAILURE_MAX: usize = 2_000;
 
-/// What this node has recorded as a leader below level 10.
+/// The job states that this node has recorded as leader. They are used below feature level 10.
 #[derive(Default)]
 pub(super) struct Jobs(Mutex<BTreeMap<Job, JobState>>);
 
@@ -124,7 +124,7 @@ impl Backups {
         drop(self.record(folder, change).await);
     }
 
-    /// Does nothing below level 10.
+    /// Commits a change of the backup to the metadata. Does nothing below feature level 10.
     pub(super) async fn record(&self, folder: ClusterId, change: BackupChange) -> StepResult<()> {
         if self.host.metadata().level() < FeatureLevel::BACKUP_RECORD {
             return Ok(());
@@ -135,8 +135,8 @@ impl Backups {
     /// The time from one run of a job to the next.
     pub(super) fn job_interval_ms(&self, job: Job) -> u64 {
         let metadata = self.host.metadata();
-        let (window_ms, scrub_ms) =
-            (metadata.settings().backup_window_ms(), metadata.settings().scrub_interval_ms());
+        let window_ms = metadata.settings().backup_window_ms();
+        let scrub_ms = metadata.settings().scrub_interval_ms();
         let collect_ms =
             limits::BACKUP_COLLECT_MS_MAX.min(window_ms / limits::BACKUP_COLLECT_DIVISOR);
         match job {
@@ -150,7 +150,8 @@ impl Backups {
     /// The latest manifest, if this node should run the job now. `tried` is its last attempt.
     fn due(&self, job: Job, tried: &mut Option<Instant>) -> Option<(ClusterId, Arc<Manifest>)> {
         let (folder, latest) = self.rounds.latest.borrow().clone()?;
-        let (state, interval_ms) = (self.job_state(job), self.job_interval_ms(job));
+        let state = self.job_state(job);
+        let interval_ms = self.job_interval_ms(job);
         let last_ms = if state.done_ms > 0 { state.done_ms } else { latest.since_ms };
         let pause_ms = interval_ms.min(limits::BACKUP_JOB_RETRY_MS);
         let is_due = (state.failure.is_some()
@@ -170,7 +171,8 @@ impl Backups {
         folder: ClusterId,
         latest: &Manifest,
     ) -> StepResult<u64> {
-        let (rounds, backup) = (&self.rounds, self.host.archive.proven().await?);
+        let rounds = &self.rounds;
+        let backup = self.host.archive.proven().await?;
         // The newest moment that has all groups stays, however old it is.
         let old_ms = self
             .host
@@ -183,11 +185,11 @@ impl Backups {
         let oldest = backup.settled(&first, first.groups.iter(), latest.oldest).await?;
         self.note_for_round(folder, |notes| notes.oldest = (oldest.sequence, first.finished_ms));
         let mut published = rounds.latest.subscribe();
-        let published = published.wait_for(|it| {
-            it.as_ref().is_some_and(|(own, it)| *own == folder && it.oldest >= oldest.sequence)
+        let published = published.wait_for(|current| {
+            current.as_ref().is_some_and(|(own, manifest)| *own == folder && manifest.oldest >= oldest.sequence)
         });
         let published =
-            timeout(MARK_TIMEOUT * 8, published).await.ok().and_then(|it| it.ok()?.clone());
+            timeout(MARK_TIMEOUT * 8, published).await.ok().and_then(|waited| waited.ok()?.clone());
         let (_, latest) = published.ok_or_else(|| failed("no round has ended"))?;
         let collected = collector.collect(&backup, &oldest, &latest).await?;
         // An empty listing of another store proves nothing.
@@ -215,7 +217,7 @@ impl Backups {
         // The job is done only when a manifest has what it has found.
         let mut is_noted = false;
         while !is_noted {
-            // The other of the two jobs may be first.
+            // The check and the scrub share this slot, so the other job may hold it.
             self.note_for_round(folder, |notes| {
                 is_noted = Arc::ptr_eq(notes.scrubbed.get_or_insert(verified.clone()), &verified);
             });

@@ -176,10 +176,10 @@ impl Backups {
             return None;
         }
         let through_ms = |status: &BackupStatus| {
-            let own = status.topics.iter().find(|it| it.topic == topic.as_str());
+            let own = status.topics.iter().find(|storage| storage.topic == topic.as_str());
             own.map(|own| own.through_ms).filter(|_| status.through_ms.is_some())
         };
-        let is_damaged = |it: &BackupStatus| it.damaged.iter().any(|name| name == topic.as_str());
+        let is_damaged = |status: &BackupStatus| status.damaged.iter().any(|name| name == topic.as_str());
         let has_topic = |status: &BackupStatus, ms| {
             has_reached(status, ms) || (through_ms(status) >= Some(ms) && !is_damaged(status))
         };
@@ -210,9 +210,9 @@ impl Backups {
                     (response.marks, response.suspects) = self.mark(&mark.groups).await;
                     Ok(())
                 }
-                Step::Upload(upload) => self.upload(upload).await.map(|it| response.groups = it),
+                Step::Upload(upload) => self.upload(upload).await.map(|groups| response.groups = groups),
                 Step::Progress(progress) => {
-                    let successor = progress.status.as_ref().map_or("", |it| &it.successor);
+                    let successor = progress.status.as_ref().map_or("", |status| &status.successor);
                     self.note_successor(
                         self.host.archive.folder_named(&progress.folder),
                         successor,
@@ -230,10 +230,10 @@ impl Backups {
                 }
                 Step::Restore(request) => {
                     let call = RestoreWithRequest { request: Some(request), options: None };
-                    self.restorer().follow_restore(call).await.map(|it| response.restore = Some(it))
+                    self.restorer().follow_restore(call).await.map(|restore| response.restore = Some(restore))
                 }
                 Step::RestoreWith(call) => {
-                    self.restorer().follow_restore(call).await.map(|it| response.restore = Some(it))
+                    self.restorer().follow_restore(call).await.map(|restore| response.restore = Some(restore))
                 }
             };
             response.is_refused = matches!(result, Err(StepError::Refused(_)));
@@ -259,7 +259,7 @@ impl Backups {
             .progress()
             .status
             .as_ref()
-            .is_some_and(|it| is_reached(it, moment_ms))
+            .is_some_and(|status| is_reached(status, moment_ms))
             && timeout_at(deadline, progress.changed()).await.is_ok()
         {}
         Ok(moment_ms)
@@ -289,7 +289,7 @@ impl Backups {
         Ok(self.host.fresh_metadata(Instant::now() + limits::CALL_WITHIN).await?)
     }
 
-    /// Ends early if the node is found dead. A failure names the node.
+    /// Asks a node to do a step. Ends early if the node is found dead. A failure names the node.
     async fn ask(
         self: &Arc<Self>,
         node: NodeUuid,
@@ -331,7 +331,7 @@ impl Backups {
         let nodes = Vec::from_iter(self.host.metadata().members().map(|(node, _)| node));
         let live = nodes
             .into_iter()
-            .filter(|it| *it == self.host.me() || self.host.liveness().is_alive(*it));
+            .filter(|node| *node == self.host.me() || self.host.liveness().is_alive(*node));
         let ask = |node| (node, self.ask(node, step.clone(), within));
         join_all(live.map(ask).map(|(node, answer)| async move { (node, answer.await) })).await
     }

@@ -29,7 +29,7 @@ use node_runtime::limits;
 
 /// Each request to the store has a deadline of its own, and a dead node ends the wait.
 pub(super) const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60 * 60);
-/// The marks of ten thousand groups.
+/// Long enough for a node to mark ten thousand groups.
 pub(super) const MARK_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -57,12 +57,12 @@ pub(super) struct Notes {
     pub scrubbed: Option<Arc<Verified>>,
 }
 
-/// What a round has met.
+/// The result of a round.
 #[derive(Default)]
 struct Outcome {
     /// Failures of nodes and of the store.
     failures: Vec<String>,
-    /// Names the groups that it has not uploaded.
+    /// Names the groups that the round has not uploaded.
     behind: Option<String>,
     /// The backup has all groups.
     is_complete: bool,
@@ -128,7 +128,7 @@ impl node_runtime::jobs::Job for RoundJob {
         if self.next.take().is_none() {
             self.succeeded = Instant::now();
         }
-        // A recovery's topics are hidden for a moment, and are no deleted ones.
+        // A recovery hides its topics for a moment, and a round must not take them for deleted.
         if !backups.host.leads_metadata()
             || !backups.host.archive.is_on()
             || backups.is_recovering()
@@ -220,10 +220,10 @@ impl Backups {
         let mut next = begin_round(&latest, &metadata, started_ms);
         next.sequence = sequence + 1;
         next.is_restoring |= self.restores.is_busy();
-        let notes = Some(rounds.notes.lock().clone()).filter(|it| it.folder == Some(folder));
+        let notes = Some(rounds.notes.lock().clone()).filter(|notes| notes.folder == Some(folder));
         let Notes { oldest, scrubbed, .. } = notes.unwrap_or_default();
         scrubbed.iter().for_each(|scrubbed| scrubbed.note_in(&mut next));
-        let suspects = scrubbed.as_ref().map_or(Vec::new(), |it| it.suspects.clone());
+        let suspects = scrubbed.as_ref().map_or(Vec::new(), |scrubbed| scrubbed.suspects.clone());
         self.upload_all(&mut next, (folder, sequence), suspects, &mut outcome.failures).await;
         let deletions = self.deletions(&latest, &next).await;
         let metadata = self.linearizable_metadata().await?;
@@ -247,12 +247,12 @@ impl Backups {
             }
         }
         let is_noted =
-            |it: &mut Arc<Verified>| scrubbed.as_ref().is_some_and(|own| Arc::ptr_eq(own, it));
+            |noted: &mut Arc<Verified>| scrubbed.as_ref().is_some_and(|own| Arc::ptr_eq(own, noted));
         rounds.notes.lock().scrubbed.take_if(is_noted);
         outcome.failures.extend(self.status().describe_failures(&next));
         outcome.behind = self
             .status()
-            .describe_behind(next.groups.iter().filter(|it| it.through_ms < started_ms));
+            .describe_behind(next.groups.iter().filter(|group| group.through_ms < started_ms));
         outcome.is_complete = is_complete && !node_backup::is_in_gap(&next);
         Ok(())
     }
@@ -260,12 +260,13 @@ impl Backups {
     /// The newest manifest that can be read, and the greatest sequence that is taken. Fails unless
     /// the store has the last round that was published.
     async fn latest_in(&self, backup: &Backup) -> StepResult<(Arc<Manifest>, u64)> {
-        let (rounds, believes) = (&self.rounds, zoo::is(Bug::StoreBelieved));
+        let rounds = &self.rounds;
+        let believes = zoo::is(Bug::StoreBelieved);
         let known = rounds.latest.borrow().clone().filter(|(folder, _)| *folder == backup.folder);
         let known = known.map(|(_, latest)| latest);
         let published =
-            self.host.archive.sequence().max(known.as_ref().map_or(0, |it| it.sequence));
-        if let Some(latest) = known.filter(|it| it.sequence == published && published > 0)
+            self.host.archive.sequence().max(known.as_ref().map_or(0, |latest| latest.sequence));
+        if let Some(latest) = known.filter(|latest| latest.sequence == published && published > 0)
             && (believes || backup.has_manifest(published).await?)
         {
             rounds.is_lost.store(false, Ordering::Relaxed);
@@ -273,11 +274,11 @@ impl Backups {
         }
         let mut newest = match backup.newest().await {
             Err(error) if error.is_loss() => None,
-            newest => Some(newest?).filter(|it| it.sequence >= published || believes),
+            newest => Some(newest?).filter(|newest| newest.sequence >= published || believes),
         };
         // A later manifest proves nothing: its upload may have gone into an empty mount point.
-        let is_later = |it: &Manifest| (it.oldest.max(1)..it.sequence).contains(&published);
-        if newest.as_ref().is_some_and(|it| it.manifest.as_ref().is_some_and(is_later))
+        let is_later = |manifest: &Manifest| (manifest.oldest.max(1)..manifest.sequence).contains(&published);
+        if newest.as_ref().is_some_and(|newest| newest.manifest.as_ref().is_some_and(is_later))
             && !(believes || backup.has_manifest(published).await?)
         {
             newest = None;
@@ -294,7 +295,7 @@ impl Backups {
 
     async fn publish(&self, backup: &Backup, next: &Manifest, latest: &Manifest) -> StepResult<()> {
         let rounds = &self.rounds;
-        // After a failure it may be there or not, or another leader's may.
+        // After a failure, the store may have this manifest, another leader's, or neither.
         rounds.latest.send_replace(None);
         self.host.archive.proven_by(next.sequence - 1).await?;
         backup.publish(next).await?;
@@ -302,7 +303,8 @@ impl Backups {
         self.host.archive.proven_by(next.sequence - 1).await?;
         self.host.archive.proven_by(next.sequence).await?;
         // The erased keys stay for one more round, in case this manifest gets damaged.
-        let (sequence, erasure_id_last) = (next.sequence, latest.erasure_id_last);
+        let sequence = next.sequence;
+        let erasure_id_last = latest.erasure_id_last;
         let round =
             BackupChange::Round { sequence, erasure_id_last, status: recorded_status(next) };
         // BEFORE anybody relies on it: a later leader must miss it if the store loses it.
@@ -322,8 +324,8 @@ impl Backups {
         let mut leaders = BTreeMap::new();
         let marks = self.ask_all(Step::Mark(pb::MarkGroups::default()), MARK_TIMEOUT).await;
         for (node, answer) in marks {
-            let answer = answer.map_err(|it| failures.push(it.to_string())).unwrap_or_default();
-            leaders.extend(answer.marks.iter().map(|it| (it.group, (node, it.end))));
+            let answer = answer.map_err(|error| failures.push(error.to_string())).unwrap_or_default();
+            leaders.extend(answer.marks.iter().map(|mark| (mark.group, (node, mark.end))));
             suspects.extend(answer.suspects);
         }
         let mut by_node = BTreeMap::<_, Vec<_>>::new();
@@ -348,9 +350,9 @@ impl Backups {
             )
         });
         for answer in futures::future::join_all(uploads).await {
-            let answer = answer.map_err(|it| failures.push(it.to_string())).unwrap_or_default();
+            let answer = answer.map_err(|error| failures.push(error.to_string())).unwrap_or_default();
             for group in answer.groups {
-                if let Ok(index) = next.groups.binary_search_by_key(&group.group, |it| it.group) {
+                if let Ok(index) = next.groups.binary_search_by_key(&group.group, |known| known.group) {
                     next.groups[index] = group;
                 }
             }
@@ -359,7 +361,8 @@ impl Backups {
 
     /// The deletions of topics among the metadata's entries of a round.
     async fn deletions(&self, latest: &Manifest, next: &Manifest) -> Vec<Deletion> {
-        let (mut indexes, mut deletions) = (metadata_end(latest)..metadata_end(next), Vec::new());
+        let mut indexes = metadata_end(latest)..metadata_end(next);
+        let mut deletions = Vec::new();
         while let Some(replica) = self.host.registry().replica(GroupId::METADATA)
             && latest.since_ms > 0
             && !indexes.is_empty()
@@ -377,7 +380,8 @@ impl Backups {
         deletions
     }
 
-    /// 0 if most nodes disagree. The backup's time then hardly advances, and never jumps.
+    /// This node's time, or 0 if most nodes disagree with its clock. The backup's time then hardly
+    /// advances, and never jumps.
     fn trusted_now_ms(&self) -> u64 {
         if self.host.liveness().clock_is_trusted() { self.host.clock().now_ms() } else { 0 }
     }

@@ -23,7 +23,7 @@ const VERSIONED: &str = "the bucket has versioning, so erased and expired record
 
 /// What the leader knows after a round.
 pub(super) struct Report<'a> {
-    /// `None` if it has never read one.
+    /// `None` if the leader has never read a manifest.
     pub latest: Option<&'a Manifest>,
     pub problems: Vec<String>,
     /// The store lacks the last manifest.
@@ -38,7 +38,7 @@ pub struct Status<'a> {
 }
 
 impl Status<'_> {
-    /// As of the last round that this node has heard of, or else that the metadata has.
+    /// The backup's status as of the last round known to this node, or else to the metadata.
     pub fn backup_status(self) -> BackupStatus {
         let metadata = self.host.metadata();
         let Some(store) = metadata.settings().object_store() else {
@@ -51,7 +51,7 @@ impl Status<'_> {
         let mut status = BackupStatus { store: store.to_owned(), ..status };
         status.folder = self.host.archive.folder().to_string();
         status.topics.retain_mut(|topic| update_topic(topic, &metadata));
-        status.successor = self.backups.successor().map(|it| it.to_string()).unwrap_or_default();
+        status.successor = self.backups.successor().map(|id| id.to_string()).unwrap_or_default();
         if metadata.level() >= FeatureLevel::BACKUP_RECORD {
             status.failures = self.job_failures();
         }
@@ -97,9 +97,10 @@ impl Status<'_> {
 
     /// Says whether the backup has an erasure, and until when the store has its records.
     pub fn describe_in_store(self, erasure: &mut Erasure) {
-        let (metadata, progress) = (self.host.metadata(), self.host.archive.progress());
-        let (backup, is_recorded) =
-            (metadata.backup(), metadata.level() >= FeatureLevel::BACKUP_RECORD);
+        let metadata = self.host.metadata();
+        let progress = self.host.archive.progress();
+        let backup = metadata.backup();
+        let is_recorded = metadata.level() >= FeatureLevel::BACKUP_RECORD;
         if !self.host.archive.is_on() {
             return;
         }
@@ -126,7 +127,7 @@ impl Status<'_> {
         let predecessor = backup.predecessors().next().filter(|_| !has_left);
         let failure = self.backups.job_state(Job::Collection).failure.filter(|_| !has_left);
         (erasure.in_store, erasure.in_store_until_ms) = match (predecessor, failure) {
-            _ if status.warnings.iter().any(|it| it == VERSIONED) => (VERSIONED.to_owned(), None),
+            _ if status.warnings.iter().any(|warning| warning == VERSIONED) => (VERSIONED.to_owned(), None),
             (Some(folder), _) => (format!("until the earlier backup {folder} is deleted"), None),
             (_, Some(failure)) => (format!("until old objects can be deleted: {failure}"), None),
             _ if has_left => (String::new(), None),
@@ -136,7 +137,7 @@ impl Status<'_> {
 
     /// The newest moment that the backup has reached, also if the store has lost it since.
     pub(super) fn known_through_ms(self) -> Option<u64> {
-        let reported = self.host.archive.progress().status.as_ref().and_then(|it| it.through_ms);
+        let reported = self.host.archive.progress().status.as_ref().and_then(|status| status.through_ms);
         reported.or_else(|| self.recorded_status().through_ms)
     }
 
@@ -152,7 +153,7 @@ impl Status<'_> {
         metrics.backup_damaged.set(status.damaged.len());
     }
 
-    /// Without a manifest, it keeps what the last leader has said.
+    /// The progress to announce. Without a manifest, it keeps what the last leader has reported.
     pub(super) fn progress_of(
         self,
         Report { latest, mut problems, is_lost }: Report<'_>,
@@ -180,7 +181,7 @@ impl Status<'_> {
             (status.since_ms, status.through_ms) = (None, None);
         }
         (status.problems, status.failures) = (problems, self.job_failures());
-        status.successor = self.backups.successor().map(|it| it.to_string()).unwrap_or_default();
+        status.successor = self.backups.successor().map(|id| id.to_string()).unwrap_or_default();
         progress
     }
 
@@ -190,9 +191,9 @@ impl Status<'_> {
         groups: impl Iterator<Item = &'a GroupBackup>,
     ) -> Option<String> {
         let metadata = self.host.metadata();
-        let named = listed(groups.map(|it| {
-            let name = group_name(&metadata, GroupId(it.group));
-            let has_leader = self.host.live_leader_of(GroupId(it.group)).is_some();
+        let named = listed(groups.map(|group| {
+            let name = group_name(&metadata, GroupId(group.group));
+            let has_leader = self.host.live_leader_of(GroupId(group.group)).is_some();
             if has_leader { name } else { format!("{name} (no leader)") }
         }));
         (!named.is_empty()).then(|| format!("not uploaded yet: {named}"))
@@ -202,13 +203,14 @@ impl Status<'_> {
     pub(super) fn describe_failures(self, manifest: &Manifest) -> Option<String> {
         let metadata = self.host.metadata();
         let failing =
-            manifest.groups.iter().filter(|it| !it.failure.is_empty() && it.lost.is_empty());
-        let names = listed(failing.clone().map(|it| group_name(&metadata, GroupId(it.group))));
+            manifest.groups.iter().filter(|group| !group.failure.is_empty() && group.lost.is_empty());
+        let names = listed(failing.clone().map(|group| group_name(&metadata, GroupId(group.group))));
         failing.clone().next().map(|first| format!("{names}: {}", first.failure))
     }
 
     fn progress_by(self, latest: &Manifest) -> BackupProgress {
-        let (metadata, mut topics) = (self.host.metadata(), BTreeMap::new());
+        let metadata = self.host.metadata();
+        let mut topics = BTreeMap::new();
         for group in latest.groups.iter().filter(|group| !group.topic.is_empty()) {
             let new = TopicStorage { through_ms: u64::MAX, ..TopicStorage::default() };
             let topic = topics.entry(group.topic.as_str()).or_insert(new);
@@ -219,7 +221,8 @@ impl Status<'_> {
             topic.through_ms = topic.through_ms.min(group.through_ms);
         }
         let topics = metadata.topics().iter().filter_map(|(name, record)| {
-            let (topic, is_tiered) = (name.to_string(), record.config.is_tiered());
+            let topic = name.to_string();
+            let is_tiered = record.config.is_tiered();
             Some(TopicStorage { topic, is_tiered, ..topics.remove(name.as_str())? })
         });
         let status = BackupStatus {
@@ -231,7 +234,7 @@ impl Status<'_> {
             ),
             ..window_of(latest)
         };
-        let ends = latest.groups.iter().filter_map(|it| Some((it.group, it.chain.as_ref()?.end)));
+        let ends = latest.groups.iter().filter_map(|group| Some((group.group, group.chain.as_ref()?.end)));
         BackupProgress {
             ends: ends.collect(),
             status: Some(status),
@@ -274,9 +277,9 @@ impl Status<'_> {
 /// What the metadata keeps of a manifest, for a status while the store does not answer.
 pub(super) fn recorded_status(manifest: &Manifest) -> Bytes {
     let gaps =
-        Vec::from_iter(manifest.gaps.iter().filter(|it| it.kind() != Kind::Deleted).cloned());
+        Vec::from_iter(manifest.gaps.iter().filter(|gap| gap.kind() != Kind::Deleted).cloned());
     let mut status = BackupStatus { gaps: public_gaps(&gaps), ..window_of(manifest) };
-    // It offers no moment among the gaps that it leaves out.
+    // The window starts after the omitted gaps, so the status offers no moment inside them.
     let older = status.gaps.len().saturating_sub(limits::BACKUP_GAPS_RECORDED_MAX);
     for gap in status.gaps.drain(..older) {
         status.since_ms = status.since_ms.max(gap.before_ms.or(status.through_ms));
@@ -300,7 +303,7 @@ fn window_of(manifest: &Manifest) -> BackupStatus {
     let since_ms = Some(manifest.since_ms).filter(|ms| *ms > 0);
     let damaged = manifest.groups.iter().filter(|group| is_damaged(group));
     let damaged =
-        damaged.map(|it| if it.topic.is_empty() { "the cluster's tables" } else { &it.topic });
+        damaged.map(|group| if group.topic.is_empty() { "the cluster's tables" } else { &group.topic });
     BackupStatus {
         since_ms,
         through_ms: since_ms.and(through_ms(manifest)),

@@ -83,8 +83,8 @@ impl Backups {
     /// Adds the stores of the other folders in which the cluster may have segments.
     pub(super) async fn with_sources(&self, mut backup: Backup) -> Backup {
         let metadata = self.host.metadata();
-        for (folder, _) in metadata.backup().sources.iter().filter(|(_, it)| !it.url.is_empty()) {
-            backup.others.extend(self.host.archive.store_of(*folder).await.map(|it| (*folder, it)));
+        for (folder, _) in metadata.backup().sources.iter().filter(|(_, source)| !source.url.is_empty()) {
+            backup.others.extend(self.host.archive.store_of(*folder).await.map(|store| (*folder, store)));
         }
         backup
     }
@@ -126,7 +126,8 @@ impl Backups {
                  backup there with `quipu backup enable --anew`",
             ));
         }
-        let (store, object) = (&backup.store, format!("probes/{:016x}", random_u64()));
+        let store = &backup.store;
+        let object = format!("probes/{:016x}", random_u64());
         let put = |name, mode| store.put(name, vec![Bytes::from_static(b"Quipu\n")], mode);
         put(&object, PutMode::Overwrite).await?;
         let again = put(&object, PutMode::Create).await;
@@ -142,7 +143,8 @@ impl Backups {
         Ok(put(MARKER, PutMode::Overwrite).await?)
     }
 
-    /// A copy is always a little behind. The rounds wait in the new store until it has the last.
+    /// Whether a copied store has a recent manifest. A copy always lags a little, so the last one
+    /// is not required here: the rounds wait until the new store has it.
     async fn has_recent_round(&self, backup: &Backup) -> StepResult<bool> {
         let last = self.host.archive.sequence();
         let earlier = (0..u64::BITS).filter_map(|shift| last.checked_sub((1 << shift) - 1));

@@ -46,19 +46,20 @@ impl Backups {
                 self.host.registry().all()
             }
             groups => {
-                groups.iter().filter_map(|it| self.host.registry().replica(GroupId(*it))).collect()
+                groups.iter().filter_map(|id| self.host.registry().replica(GroupId(*id))).collect()
             }
         };
         let mut suspects = Vec::new();
         suspects.extend((!groups.is_empty() && self.seeds.take_loss()).then(Suspect::default));
         for partition in replicas.iter().filter_map(|replica| replica.partition()) {
-            let (group, lost) = (partition.group().0, &mut *partition.cleaner().lost_segments());
+            let group = partition.group().0;
+            let lost = &mut *partition.cleaner().lost_segments();
             let segments = match (groups.is_empty(), partition.leads()) {
                 (true, true) => Vec::new(),
                 (true, false) => lost.take(),
                 (false, _) => lost.all().take(1).cloned().collect(),
             };
-            suspects.extend(segments.iter().map(|it| Suspect { group, segment: it.encode() }));
+            suspects.extend(segments.iter().map(|segment| Suspect { group, segment: segment.encode() }));
         }
         let marks = self.confirmed_ends(replicas).await.into_iter().map(|(replica, end)| {
             let mark = GroupMark { group: replica.raft().group().0, end, ..GroupMark::default() };
@@ -89,21 +90,21 @@ impl Backups {
         }
         for Suspect { group, segment } in request.suspects {
             if let Some(partition) =
-                self.host.registry().partition(GroupId(group)).filter(|it| it.leads())
+                self.host.registry().partition(GroupId(group)).filter(|partition| partition.leads())
             {
                 partition.cleaner().lost_segments().suspect(&RemoteSegment::decode(segment)?);
             }
         }
         let replicas =
-            groups.iter().filter_map(|it| self.host.registry().replica(GroupId(it.group)));
+            groups.iter().filter_map(|group| self.host.registry().replica(GroupId(group.group)));
         let ends = self.confirmed_ends(replicas.collect()).await;
         let writer = ObjectWriter::of_round(backup, sequence, started_ms, random_u64());
         let deadline = Instant::now() + limits::BACKUP_UPLOAD_WITHIN;
-        let (mut round, mut extended) =
-            (Round { sequence, started_ms, writer, deadline }, Vec::new());
+        let mut round = Round { sequence, started_ms, writer, deadline };
+        let mut extended = Vec::new();
         groups.sort_by_key(|group| group.through_ms);
         for group in groups {
-            let found = ends.binary_search_by_key(&group.group, |(it, _)| it.raft().group().0);
+            let found = ends.binary_search_by_key(&group.group, |(replica, _)| replica.raft().group().0);
             let Ok((replica, end)) = found.map(|index| &ends[index]) else { continue };
             extended.push(self.extend_group(&mut round, group, replica, *end).await?);
         }
@@ -133,7 +134,8 @@ impl Backups {
         writer: &mut ObjectWriter,
         deadline: Option<Instant>,
     ) -> BackupResult<Vec<Chunk>> {
-        let (flow, mut chunks) = (self.host.admission().flow(Work::Clean, ""), Vec::new());
+        let flow = self.host.admission().flow(Work::Clean, "");
+        let mut chunks = Vec::new();
         while !indexes.is_empty() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
             let permit = flow.admit(limits::BLOCK_PLAIN_BYTES).await;
             let entries = match self.read_entries(replica, indexes.clone()).await {
@@ -152,7 +154,7 @@ impl Backups {
         Ok(chunks)
     }
 
-    /// Ascending by group.
+    /// The linearizable ends of those replicas that lead, in ascending order of group.
     async fn confirmed_ends(&self, mut replicas: Vec<Arc<Replica>>) -> Vec<(Arc<Replica>, u64)> {
         replicas.retain(|replica| replica.raft().role() == Role::Leader);
         replicas.sort_by_key(|replica| replica.raft().group());
@@ -174,7 +176,8 @@ impl Backups {
         replica: &Arc<Replica>,
         end: u64,
     ) -> StepResult<GroupBackup> {
-        let (id, first) = (replica.raft().group(), replica.raft().log().settled().start);
+        let id = replica.raft().group();
+        let first = replica.raft().log().settled().start;
         group.failure = self.bases.failure(id).unwrap_or_default();
         if let Some(partition) = replica.partition() {
             self.note_partition(&mut group, partition, round.sequence);
@@ -185,7 +188,7 @@ impl Backups {
             group.chain.is_none() && group.through_ms > 0 && !is_restored(&self.host, replica);
         let is_small = replica
             .partition()
-            .is_none_or(|it| it.view().log_bytes() <= limits::BACKUP_BASE_AFTER_BYTES);
+            .is_none_or(|partition| partition.view().log_bytes() <= limits::BACKUP_BASE_AFTER_BYTES);
         let empty = (is_new && first == 0 && (is_small || round.sequence > 1)).then(Chain::default);
         let mut old = group.chain.clone().or(empty).filter(|chain| chain.end >= first);
         if let Some(Chain { chunks, own_end, .. }) = &mut old {
@@ -235,14 +238,15 @@ impl Backups {
         Ok(GroupBackup { chain: Some(chain), ..group })
     }
 
-    /// Adds its sizes, and what it lacks in the store.
+    /// Adds to `group` the partition's sizes and the segments that the store has lost.
     fn note_partition(&self, group: &mut GroupBackup, partition: &Arc<Partition>, sequence: u64) {
-        let (view, term) = (partition.view(), partition.raft().summary().term);
+        let view = partition.view();
+        let term = partition.raft().summary().term;
         let remote = view.sealed.as_ref().filter(|sealed| sealed.remote.is_some());
         group.local_bytes = view.local_bytes();
         group.remote_bytes = remote.map_or(0, |sealed| sealed.bytes);
         group.is_copying =
-            remote.is_some_and(|it| it.own_end(self.host.archive.folder()) < it.offsets.end);
+            remote.is_some_and(|sealed| sealed.own_end(self.host.archive.folder()) < sealed.offsets.end);
         // Also with the tier, which may be turned off while no round can end.
         group.is_recalling = !view.is_local();
         group.erased_id = view.cleaned_erasure_id();
@@ -253,11 +257,11 @@ impl Backups {
             group
                 .lost
                 .iter()
-                .flat_map(|it| RemoteSegment::decode(it.clone()))
-                .for_each(|it| lost.suspect(&it));
+                .flat_map(|encoded| RemoteSegment::decode(encoded.clone()))
+                .for_each(|segment| lost.suspect(&segment));
         }
         group.lost = lost.all().map(RemoteSegment::encode).collect();
-        // It is repeated until the chain shows it, because this round may fail.
+        // The request for a base is repeated until the chain has one, because this round may fail.
         if std::mem::take(&mut lost.wants_base) {
             lost.base_number = Some((self.host.archive.folder(), sequence));
         }
@@ -287,13 +291,14 @@ impl Backups {
         )
     }
 
-    /// At least the first of the entries, and at most a chunk.
+    /// Reads entries from the start of `indexes`: at least one, and at most a chunk.
     pub(super) async fn read_entries(
         &self,
         replica: &Replica,
         indexes: Range<u64>,
     ) -> StepResult<Vec<Entry>> {
-        let (raft, start) = (replica.raft(), indexes.start);
+        let raft = replica.raft();
+        let start = indexes.start;
         let read = raft.log().read_commands(WorkClass::Upkeep, indexes, limits::BACKUP_CHUNK_BYTES);
         let read = read.await?;
         if read.first().is_none_or(|first| first.index != start) {
@@ -321,7 +326,7 @@ impl Backups {
     }
 }
 
-/// Its leader's clock, if a command has it.
+/// The leader's timestamp in a command, if the command has one.
 fn time_of(kind: &ReplicaKind, command: &Bytes) -> Option<u64> {
     let stamped = || stamp::split(command.clone()).0;
     match kind {
@@ -347,6 +352,6 @@ pub(super) fn is_restored(host: &ReplicaHost, replica: &Replica) -> bool {
         return false;
     };
     let metadata = host.metadata();
-    let restored = metadata.topics().get(topic).and_then(|it| it.config.restored_from());
+    let restored = metadata.topics().get(topic).and_then(|record| record.config.restored_from());
     restored.is_some_and(|(_, partitions)| *number < partitions)
 }

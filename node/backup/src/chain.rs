@@ -52,7 +52,8 @@ impl Backup {
         chain: &'a Chain,
         indexes: Range<u64>,
     ) -> BoxStream<'a, BackupResult<Vec<Entry>>> {
-        let (mut reads, mut next) = (Vec::new(), indexes.start);
+        let mut reads = Vec::new();
+        let mut next = indexes.start;
         for chunk in &chain.chunks {
             if next < indexes.end && (chunk.start..chunk.end).contains(&next) {
                 reads.push(self.read_chunk(chunk, next..indexes.end));
@@ -81,7 +82,8 @@ impl Backup {
 }
 
 fn split_pages(bytes: Bytes) -> Result<Vec<Bytes>, DecodeError> {
-    let (mut reader, mut pages) = (Reader::new("base", bytes), Vec::new());
+    let mut reader = Reader::new("base", bytes);
+    let mut pages = Vec::new();
     while reader.remaining() > 0 {
         pages.push(reader.bytes(usize::MAX)?);
     }

@@ -17,7 +17,7 @@ use crate::{Backup, BackupError, BackupResult, Entry, REQUESTS_AT_ONCE};
 
 /// Remote segments that are in memory at a time.
 const SEGMENTS_AT_ONCE: usize = 4;
-/// Of each of the chains that are checked at a time.
+/// Concurrent reads of chunks, for each chain that is being checked.
 const CHUNKS_AT_ONCE: usize = 4;
 
 /// Checks chains as they grow, and reads each part once.
@@ -37,7 +37,7 @@ pub(crate) struct Checker<'a> {
 /// What is wrong with one chain.
 #[derive(Debug, Default)]
 pub(crate) struct Faults {
-    /// Of its base and its entries.
+    /// The faults of the chain's base and entries.
     pub parts: Vec<BackupError>,
     pub segments: Vec<(RemoteSegment, BackupError)>,
 }
@@ -45,16 +45,17 @@ pub(crate) struct Faults {
 /// A chain, as far as it was checked.
 #[derive(Default)]
 pub(crate) struct Followed {
-    /// Its number and its first object.
+    /// The base's number and first object.
     base: (u64, Option<String>),
     end: u64,
     faults: Vec<BackupError>,
     bytes: u64,
     /// The segments that a replica has after these entries, by the ends of their offsets.
     pub segments: BTreeMap<u64, RemoteSegment>,
-    /// Those that the last entries have replaced, which the moments among them need.
+    /// The segments that the last entries have replaced. A restore to a moment among those entries
+    /// still needs them.
     replaced: Vec<RemoteSegment>,
-    /// The entries through this one don't change the base's blocks.
+    /// The entries through this index don't change the base's blocks.
     sealed_index: u64,
     /// A replica that begins from the base has no earlier offset in its log.
     log_start: u64,
@@ -77,11 +78,12 @@ impl<'a> Checker<'a> {
         &mut self,
         chains: Vec<(u32, &Chain)>,
     ) -> BackupResult<BTreeMap<u32, Faults>> {
-        let (mut before, checker) = (std::mem::take(&mut self.chains), &*self);
+        let mut before = std::mem::take(&mut self.chains);
+        let checker = &*self;
         let reads = chains.into_iter().map(|(group, chain)| {
             let base = (chain.number, chain.pages.first().cloned());
             let known = before.remove(&group).filter(|known| known.base == base);
-            async move { checker.follow(group, chain, known).await.map(|it| (group, it)) }
+            async move { checker.follow(group, chain, known).await.map(|followed| (group, followed)) }
         });
         let reads = stream::iter(Vec::from_iter(reads)).buffered(REQUESTS_AT_ONCE / CHUNKS_AT_ONCE);
         let mut chains: BTreeMap<u32, Followed> = reads.try_collect().await?;
@@ -91,7 +93,7 @@ impl<'a> Checker<'a> {
         let mut found = BTreeMap::new();
         for (group, chain) in &mut chains {
             let lost =
-                |it: &RemoteSegment| Some((it.clone(), self.segments.get(&it.name)?.clone()?));
+                |segment: &RemoteSegment| Some((segment.clone(), self.segments.get(&segment.name)?.clone()?));
             let segments = Vec::from_iter(chain.needed().filter_map(lost));
             if !segments.is_empty() || !chain.faults.is_empty() {
                 found.insert(*group, Faults { parts: chain.faults.clone(), segments });
@@ -102,7 +104,7 @@ impl<'a> Checker<'a> {
         Ok(found)
     }
 
-    /// Those of all segments so far.
+    /// The folders of all segments that were checked so far.
     pub(crate) fn folders(&self) -> BTreeSet<ClusterId> {
         self.segments.keys().map(|name| name.cluster).collect()
     }
@@ -113,18 +115,19 @@ impl<'a> Checker<'a> {
         chain: &Chain,
         known: Option<Followed>,
     ) -> BackupResult<Followed> {
-        let (backup, is_new) = (self.backup, known.is_none());
+        let backup = self.backup;
+        let is_new = known.is_none();
         let base = (chain.number, chain.pages.first().cloned());
         let mut followed = known.unwrap_or(Followed { base, ..Followed::default() });
         let chunks = Vec::from_iter(chain.chunks.iter().filter(|chunk| chunk.end > followed.end));
         let is_partition = group >= GroupId::PARTITION_FIRST.0;
         let is_read =
-            |it: &Chunk| !self.is_quick || (is_partition && it.changes_segments != Some(false));
+            |chunk: &Chunk| !self.is_quick || (is_partition && chunk.changes_segments != Some(false));
         if is_new {
             followed.bytes += chain.page_bytes;
             let mut read = chain.pages.iter().try_for_each(|object| self.look_for(object));
             if read.is_ok()
-                && (!self.is_quick || chain.is_remote || chunks.iter().any(|it| is_read(it)))
+                && (!self.is_quick || chain.is_remote || chunks.iter().any(|chunk| is_read(chunk)))
             {
                 read = followed.read_base(backup, GroupId(group), chain, !self.is_quick).await;
             }
@@ -133,7 +136,8 @@ impl<'a> Checker<'a> {
         followed.replaced.clear();
         let mut next = followed.end.max(chain.start);
         let reads = chunks.into_iter().map(|chunk| {
-            let (indexes, is_read) = (next..chain.end, is_read(chunk));
+            let indexes = next..chain.end;
+            let is_read = is_read(chunk);
             next = next.max(chunk.end);
             followed.bytes += chunk.bytes;
             async move {
@@ -158,7 +162,8 @@ impl<'a> Checker<'a> {
         new: BTreeMap<SegmentName, &RemoteSegment>,
     ) -> BackupResult<()> {
         self.bytes += new.values().map(|segment| segment.index_range().end).sum::<u64>();
-        let (backup, mut results) = (self.backup, Vec::new());
+        let backup = self.backup;
+        let mut results = Vec::new();
         if self.is_quick {
             for name in new.into_keys() {
                 let listed = self.list(name.cluster).await;
@@ -269,7 +274,7 @@ impl Followed {
             CleanStep::Drop { end, .. } => (0..=end, None),
             // The source had a longer log. The replica refuses this step, and so all later ones.
             CleanStep::Localize { end, .. }
-                if end < self.log_start && self.segments.keys().any(|it| *it > end) =>
+                if end < self.log_start && self.segments.keys().any(|segment_end| *segment_end > end) =>
             {
                 self.sealed_index = u64::MAX;
                 return;
@@ -277,7 +282,7 @@ impl Followed {
             CleanStep::Localize { .. } => (0..=u64::MAX, None),
             _ => return,
         };
-        self.replaced.extend(self.segments.extract_if(ends, |_, _| true).map(|it| it.1));
+        self.replaced.extend(self.segments.extract_if(ends, |_, _| true).map(|(_, segment)| segment));
         self.segments.extend(new.map(|segment| (segment.offsets.end, segment)));
     }
 
@@ -295,7 +300,8 @@ impl Followed {
 
 /// Reads all of a remote segment, and checks its hashes.
 pub async fn check_segment(store: &Store, segment: &RemoteSegment) -> BackupResult<()> {
-    let (name, range) = (segment.name.to_string(), segment.index_range());
+    let name = segment.name.to_string();
+    let range = segment.index_range();
     let object = store.get_range(&name, 0..range.end).await?;
     let slice = |range: std::ops::Range<u64>| {
         let at = |position| usize::try_from(position).expect("the object is in memory");

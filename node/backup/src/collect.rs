@@ -20,7 +20,7 @@ use crate::{Backup, BackupResult, REQUESTS_AT_ONCE, group_in, through_ms};
 /// Remembers the segments of each base, so that idle partitions cost no requests.
 #[derive(Default)]
 pub struct Collector {
-    /// By the base's first object.
+    /// The segments of each base, by the name of the base's first object.
     segments: BTreeMap<String, Vec<SegmentName>>,
 }
 
@@ -51,9 +51,11 @@ impl Collector {
         latest: &Manifest,
     ) -> BackupResult<Collected> {
         let chains_of =
-            |it: &Manifest| Vec::from_iter(it.groups.iter().flat_map(|it| it.chain.clone()));
-        let (mut chains, mut restored) = (chains_of(oldest), BTreeMap::new());
-        let (mut garbage, mut erased_id_last) = (Vec::new(), erased_id_last(oldest, latest));
+            |manifest: &Manifest| Vec::from_iter(manifest.groups.iter().flat_map(|group| group.chain.clone()));
+        let mut chains = chains_of(oldest);
+        let mut restored = BTreeMap::new();
+        let mut garbage = Vec::new();
+        let mut erased_id_last = erased_id_last(oldest, latest);
         for name in backup.store.list(&backup.name("restores"), Some).await? {
             let plan = match backup.load_plan(name.rsplit('/').next().unwrap_or_default()).await {
                 Err(error) if error.is_loss() => None,
@@ -74,7 +76,7 @@ impl Collector {
                 chains.push(chain);
             }
         }
-        // They keep the records of a restored topic whose plan the store has lost.
+        // The latest chains keep the records of a restored topic whose plan the store has lost.
         chains.extend(chains_of(latest));
         let keeps_segments = !self.read_segments(backup, &chains).await?
             || latest.groups.iter().any(|group| group.chain.is_none())
@@ -95,17 +97,18 @@ impl Collector {
     /// Returns whether the store had all bases.
     async fn read_segments(&mut self, backup: &Backup, chains: &[Chain]) -> BackupResult<bool> {
         let bases = chains.iter().filter(|chain| chain.is_remote);
-        let bases = BTreeMap::from_iter(bases.filter_map(|it| Some((it.pages.first()?, it))));
+        let bases = BTreeMap::from_iter(bases.filter_map(|chain| Some((chain.pages.first()?, chain))));
         self.segments.retain(|object, _| bases.contains_key(object));
         let mut reads = Vec::new();
-        for (object, chain) in bases.into_iter().filter(|it| !self.segments.contains_key(it.0)) {
+        for (object, chain) in bases.into_iter().filter(|(object, _)| !self.segments.contains_key(*object)) {
             reads.push(async move {
                 let mut base = Followed::default();
                 let read = base.read_base(backup, GroupId::PARTITION_FIRST, chain, false).await;
-                read.map(|()| (object.clone(), base.segments.values().map(|it| it.name).collect()))
+                read.map(|()| (object.clone(), base.segments.values().map(|segment| segment.name).collect()))
             });
         }
-        let (mut bases, mut has_all) = (stream::iter(reads).buffered(REQUESTS_AT_ONCE), true);
+        let mut bases = stream::iter(reads).buffered(REQUESTS_AT_ONCE);
+        let mut has_all = true;
         while let Some(base) = bases.next().await {
             match base {
                 Err(error) if error.is_loss() => has_all = false,

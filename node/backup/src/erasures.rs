@@ -9,7 +9,7 @@ use node_core::metadata::{MetadataState, salt_of_copies, salt_of_name};
 use node_core::zoo::{self, Bug};
 use quipu_proto::peer::v1::{ErasedKey, Manifest, RestorePlan};
 
-/// Those that the metadata knows, as a manifest has them.
+/// The erased keys that the metadata knows, in the form that a manifest stores.
 pub fn erased_keys(metadata: &MetadataState, open_ms: u64) -> impl Iterator<Item = ErasedKey> {
     let cluster_id = metadata.cluster_id().map(Bytes::from).unwrap_or_default();
     metadata.erased_keys().map(move |key| ErasedKey {
@@ -33,21 +33,21 @@ pub fn add_erasures(plan: &mut RestorePlan, metadata: &MetadataState, keys: &[Er
         by_salt.entry((&key.topic_id, key.partitions == 0)).or_default().push(key);
     }
     // An erasure's names have the id of its first topic, and the other topics follow.
-    let firsts = BTreeSet::from_iter(keys.filter(|it| it.partitions == 0).map(|it| it.id));
+    let firsts = BTreeSet::from_iter(keys.filter(|key| key.partitions == 0).map(|key| key.id));
     for topic in &mut plan.topics {
         let found = topic
             .topic
             .parse::<TopicName>()
             .ok()
-            .and_then(|it| metadata.topics().get_key_value(&it));
+            .and_then(|name| metadata.topics().get_key_value(&name));
         let Some((name, record)) = found else { continue };
-        // The partitions know these by their ids, so the key's later records stay.
+        // The partitions know the topic's own erasures by their ids, so a key's later records stay.
         let own = by_salt.get(&(&topic.topic_id[..], false)).into_iter().flatten();
         topic.erasures.extend(own.filter(|key| is_own(key)).map(|key| (*key).clone()));
         topic.erasures.sort_by_key(|key| key.id);
         topic.erasures.dedup_by_key(|key| key.id);
         let real = topic.erasures.iter().filter(|key| key.digest.iter().any(|byte| *byte != 0));
-        let reached = BTreeSet::from_iter(real.filter_map(|it| firsts.range(..=it.id).next_back()));
+        let reached = BTreeSet::from_iter(real.filter_map(|key| firsts.range(..=key.id).next_back()));
         let is_later = |key: &&&ErasedKey| {
             !is_own(key) || (key.id > metadata.erasure_id_last() && !reached.contains(&key.id))
         };
@@ -83,7 +83,7 @@ pub(crate) fn erased_id_last(manifest: &Manifest, latest: &Manifest) -> u64 {
     let chains = manifest.groups.iter().filter_map(|group| Some((group, group.chain.as_ref()?)));
     // Any group's chunk keeps a whole shared object.
     let shared = chains.clone().flat_map(|(_, chain)| &chain.chunks);
-    let clean_ms = shared.filter_map(|it| it.shared_since_ms).fold(manifest.started_ms, u64::min);
+    let clean_ms = shared.filter_map(|chunk| chunk.shared_since_ms).fold(manifest.started_ms, u64::min);
     let later = latest.erasures.iter().filter(|key| key.open_ms >= clean_ms).map(|key| key.id - 1);
     let stale = chains.filter(|(group, chain)| chain.erased_id < group.erased_id);
     later.chain(stale.map(|(_, chain)| chain.erased_id)).fold(latest.erasure_id_last, u64::min)

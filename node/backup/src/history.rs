@@ -19,11 +19,12 @@ pub(crate) struct History {
     /// The chain as of the last manifest before the moment. Its end is the *floor*: the entries
     /// below were committed before the moment, whatever their leaders' clocks say.
     pub before: Chain,
-    /// The entries below have no cause above any group's floor.
+    /// Entries before this index depend only on entries that are below their own group's floor.
     pub settled_end: u64,
-    /// Those from here on may have causes that the backup lacks.
+    /// Entries from this index on may depend on entries of other groups that the backup lacks.
     pub marked_end: u64,
-    /// Below the moment only if the group was deleted.
+    /// The time through which the chain is complete. It is before the moment only if the group was
+    /// deleted.
     pub through_ms: u64,
 }
 
@@ -59,12 +60,13 @@ impl<'a> Timeline<'a> {
         let begin = |group: &u32| {
             let found = group_in(&settled, *group).cloned().unwrap_or_default();
             let GroupBackup { chain, through_ms, marked_end, .. } = found;
-            let before = group_in(&self.first, *group).and_then(|it| it.chain.clone());
-            let (chain, before) = (chain.unwrap_or_default(), before.unwrap_or_default());
+            let before = group_in(&self.first, *group).and_then(|backup| backup.chain.clone());
+            let chain = chain.unwrap_or_default();
+            let before = before.unwrap_or_default();
             (*group, History { chain, before, settled_end: marked_end, marked_end, through_ms })
         };
         let mut open = BTreeMap::from_iter(groups.iter().map(begin));
-        // Each with the moment that its chain has reached since.
+        // The groups that have reached the moment, each with the time its chain has reached since.
         let mut done = BTreeMap::<u32, (History, u64)>::new();
         for sequence in settled.sequence + 1..=self.latest.sequence {
             // The next manifest has the same chunks, unless a chain has begun again.
@@ -149,7 +151,7 @@ impl Backup {
             return Ok(last.clone());
         };
         let earlier = self.finished_by(oldest..=last.sequence, ms).await?;
-        let next = earlier.as_ref().map_or(oldest, |it| it.sequence + 1);
+        let next = earlier.as_ref().map_or(oldest, |manifest| manifest.sequence + 1);
         match self.manifest(next).await {
             Err(error) if error.is_loss() => earlier.ok_or(error),
             read => read,
@@ -181,7 +183,8 @@ mod tests {
                 ..Default::default()
             }
         });
-        let (started_ms, groups) = (100 * sequence, groups.collect());
+        let started_ms = 100 * sequence;
+        let groups = groups.collect();
         let finished_ms = started_ms + 1;
         Manifest { sequence, started_ms, finished_ms, oldest: 1, groups, ..Manifest::default() }
     }
@@ -189,7 +192,7 @@ mod tests {
     async fn published(folder: &Path, rounds: &[[u64; 2]]) -> (Backup, Vec<Manifest>) {
         let store = Store::new(node_objects::open(folder.to_str().unwrap()).unwrap());
         let backup = Backup::new(store, ClusterId(uuid::Uuid::nil()));
-        let manifests = Vec::from_iter((1..).zip(rounds).map(|(it, rounds)| manifest(it, *rounds)));
+        let manifests = Vec::from_iter((1..).zip(rounds).map(|(sequence, rounds)| manifest(sequence, *rounds)));
         for manifest in &manifests {
             backup.publish(manifest).await.unwrap();
         }

@@ -49,7 +49,7 @@ pub use self::verify::Verified;
 pub use self::writer::{ObjectWriter, encode_chunk};
 
 const VERSION: u8 = 1;
-/// Of a decompressed manifest or plan.
+/// The size limit of a decompressed manifest or plan.
 const MESSAGE_BYTES_MAX: usize = 1 << 30;
 /// Concurrent requests of one plan, collection or verification.
 const REQUESTS_AT_ONCE: usize = 16;
@@ -70,11 +70,11 @@ pub struct Backup {
 /// The end of a backup.
 #[derive(Debug, Default)]
 pub struct Newest {
-    /// The newest one that can be read.
+    /// The newest manifest that can be read.
     pub manifest: Option<Manifest>,
     /// The greatest sequence that is taken.
     pub sequence: u64,
-    /// Why the later ones can't be read.
+    /// Why the later manifests can't be read.
     pub faults: Vec<BackupError>,
 }
 
@@ -101,13 +101,13 @@ impl Backup {
     /// The backups in a store whose folders begin with `id`, or else those of the cluster `id`.
     pub async fn find(store: &Store, id: &str) -> BackupResult<Vec<Backup>> {
         let folders = store.folders().await?;
-        let folders = Vec::from_iter(folders.iter().filter_map(|it| Uuid::parse_str(it).ok()));
-        let mut found = Vec::from_iter(folders.iter().filter(|it| it.to_string().starts_with(id)));
+        let folders = Vec::from_iter(folders.iter().filter_map(|name| Uuid::parse_str(name).ok()));
+        let mut found = Vec::from_iter(folders.iter().filter(|folder| folder.to_string().starts_with(id)));
         // A cluster's later folders begin like its id.
         if let Some(cluster) = Uuid::parse_str(id).ok().filter(|_| found.is_empty()) {
-            found.extend(folders.iter().filter(|it| it.as_u64_pair().0 == cluster.as_u64_pair().0));
+            found.extend(folders.iter().filter(|folder| folder.as_u64_pair().0 == cluster.as_u64_pair().0));
         }
-        Ok(found.into_iter().map(|it| Backup::new(store.clone(), ClusterId(*it))).collect())
+        Ok(found.into_iter().map(|folder| Backup::new(store.clone(), ClusterId(*folder))).collect())
     }
 
     /// Says what is wrong with `url` if its store has no backup of any cluster.
@@ -172,7 +172,8 @@ impl Backup {
         sequences: RangeInclusive<u64>,
         ms: u64,
     ) -> BackupResult<Option<Manifest>> {
-        let (mut low, mut high, mut found) = (*sequences.start(), sequences.end() + 1, None);
+        let (mut low, mut high) = (*sequences.start(), sequences.end() + 1);
+        let mut found = None;
         while low < high {
             let middle = low.midpoint(high);
             match self.first_readable((low..=middle).rev()).await? {
@@ -258,7 +259,7 @@ pub fn through_ms(manifest: &Manifest) -> Option<u64> {
 /// The newest moment that can be restored once `next` follows `latest`. If its groups differ, the
 /// slowest must have reached the others' last round, whose entries may have causes in it.
 fn restorable_ms(next: &Manifest, latest: &Manifest) -> u64 {
-    let moments = |it: &Manifest| Vec::from_iter(it.groups.iter().map(|group| group.through_ms));
+    let moments = |manifest: &Manifest| Vec::from_iter(manifest.groups.iter().map(|group| group.through_ms));
     let has_caught_up = moments(next).iter().min() >= moments(latest).iter().max();
     let has_no_gap = next.groups.iter().all(|group| group.gap_ms < latest.through_ms.max(1));
     let before = moments(latest).into_iter().min().filter(|_| has_caught_up && has_no_gap);
@@ -286,7 +287,7 @@ fn common_ms<'a>(mut groups: impl Iterator<Item = &'a GroupBackup> + Clone) -> O
 
 #[must_use]
 pub fn group_in(manifest: &Manifest, group: u32) -> Option<&GroupBackup> {
-    manifest.groups.get(manifest.groups.binary_search_by_key(&group, |it| it.group).ok()?)
+    manifest.groups.get(manifest.groups.binary_search_by_key(&group, |backup| backup.group).ok()?)
 }
 
 impl fmt::Display for Moment {
@@ -301,7 +302,7 @@ fn manifest_name(sequence: u64) -> String {
     format!("manifests/{sequence:012}")
 }
 
-/// As an object has it.
+/// Encodes a message as an object stores it: a version, the compressed message, and a checksum.
 #[must_use]
 pub fn encode_message(message: &impl prost::Message) -> Bytes {
     let compressed = zstd::bulk::compress(&message.encode_to_vec(), 1);
@@ -317,7 +318,7 @@ pub fn decode_message<T: prost::Message + Default>(bytes: Bytes) -> Result<T, De
     let compressed = reader.raw(reader.remaining())?;
     let size = zstd::zstd_safe::get_frame_content_size(&compressed).ok().flatten();
     let size =
-        size.and_then(|size| usize::try_from(size).ok()).filter(|it| *it <= MESSAGE_BYTES_MAX);
+        size.and_then(|size| usize::try_from(size).ok()).filter(|size| *size <= MESSAGE_BYTES_MAX);
     let plain = size.and_then(|size| zstd::bulk::decompress(&compressed, size).ok());
     let message = plain.and_then(|plain| T::decode(Bytes::from(plain)).ok());
     message.ok_or_else(|| reader.invalid("it is malformed"))

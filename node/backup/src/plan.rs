@@ -24,7 +24,7 @@ use crate::{
     group_in, through_ms,
 };
 
-/// So few that a commit is within its limits whatever their metadata.
+/// Few enough offsets that a commit stays within its limits, however long their metadata is.
 const OFFSETS_PER_COMMIT: usize = 200;
 
 /// A coordinator's base, and all its entries.
@@ -77,10 +77,11 @@ impl Backup {
         metadata: &MetadataState,
         timeline: &Timeline<'_>,
     ) -> BackupResult<()> {
-        let (at_ms, is_cluster) = (plan.at_ms, plan.request.iter().all(|it| it.topic.is_empty()));
+        let at_ms = plan.at_ms;
+        let is_cluster = plan.request.iter().all(|request| request.topic.is_empty());
         let coordinators =
             (GroupId::COORDINATOR_FIRST.0..).take(metadata.coordinator_count() as usize);
-        let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.group);
+        let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.group);
         let groups = Vec::from_iter(coordinators.clone().chain(partitions));
         let mut histories = timeline.histories(&groups).await?;
         let (mut cuts, mut causes) = self.scan(&histories, at_ms).await?;
@@ -94,7 +95,7 @@ impl Backup {
         let mut tables = Vec::from_iter(logs.iter().map(|(group, log)| log.table_at(cuts[group])));
         committed.extend(tables.iter().flat_map(undelivered_commits).cloned());
         for table in &mut tables {
-            committed.iter().for_each(|it| table.apply_marker(it, Decision::Commit));
+            committed.iter().for_each(|transaction| table.apply_marker(transaction, Decision::Commit));
             plan.offsets.extend(commits(table, &plan.topics, at_ms));
             let keys = table.transactions().idempotency_keys().filter(|_| is_cluster);
             plan.idempotency_keys.extend(keys.map(|key| {
@@ -117,7 +118,7 @@ impl Backup {
                 chain.chunks.retain(|chunk| chunk.start < chain.end);
                 (partition.chain, through_ms) = (Some(chain), through_ms.min(own_ms));
             }
-            let is_asked_for = !is_cluster && plan.request.iter().all(|it| it.at_ms.is_some());
+            let is_asked_for = !is_cluster && plan.request.iter().all(|request| request.at_ms.is_some());
             let mut gaps = deletion_gaps(&timeline.latest.gaps, &topic.topic);
             if is_asked_for && through_ms < at_ms && gaps.any(|gap| covers(gap, at_ms)) {
                 return Err(missing(format!(
@@ -128,7 +129,7 @@ impl Backup {
                     Moment(through_ms)
                 )));
             }
-            let groups = topic.partitions.iter().map(|it| group_in(&timeline.latest, it.group));
+            let groups = topic.partitions.iter().map(|partition| group_in(&timeline.latest, partition.group));
             let is_last = groups.flatten().next().is_none()
                 && plan.request.iter().all(|request| request.at_ms.is_none());
             plan.notes.extend((through_ms < at_ms || is_last).then(|| match through_ms {
@@ -148,7 +149,7 @@ impl Backup {
         metadata: &MetadataState,
         latest: &Manifest,
     ) -> BackupResult<()> {
-        let chain = group_in(latest, GroupId::METADATA.0).and_then(|it| it.chain.clone());
+        let chain = group_in(latest, GroupId::METADATA.0).and_then(|group| group.chain.clone());
         let chain = chain.unwrap_or_default();
         let newest = match self.replay_metadata(&chain, chain.end, |_, _| false).await {
             Err(error) if error.is_loss() => {
@@ -160,8 +161,8 @@ impl Backup {
         let removed = metadata.access().users.keys();
         let removed = removed.filter(|user| !newest.access().users.contains_key(*user));
         plan.removed_users.extend(removed.map(ToString::to_string));
-        let rules = |it: &MetadataState| {
-            let changes = it.access().as_changes().changes.into_iter();
+        let rules = |state: &MetadataState| {
+            let changes = state.access().as_changes().changes.into_iter();
             BTreeSet::from_iter(changes.filter_map(|change| match change {
                 AccessChange::AddRule(rule) => Some(rule),
                 _ => None,
@@ -172,7 +173,7 @@ impl Backup {
         let passwords = then
             .users
             .iter()
-            .filter(|(user, it)| now.users.get(*user).is_some_and(|new| new != *it));
+            .filter(|(user, old)| now.users.get(*user).is_some_and(|new| new != *old));
         let count = rules(metadata).difference(&rules(&newest)).count()
             + tokens.count()
             + passwords.count();
@@ -246,8 +247,8 @@ impl Backup {
                 }
             }
         }
-        let (mut chunks, mut causes) =
-            (stream::iter(reads).buffered(REQUESTS_AT_ONCE), Causes::default());
+        let mut chunks = stream::iter(reads).buffered(REQUESTS_AT_ONCE);
+        let mut causes = Causes::default();
         while let Some((group, entries)) = chunks.try_next().await? {
             entries.iter().for_each(|entry| causes.note_append(group, entry));
         }
@@ -259,7 +260,7 @@ impl Backup {
         let indexes = history.before.end..history.marked_end.max(history.before.end);
         // The newest moment has all that was committed, also from a leader whose clock is ahead.
         let chunks = history.chain.chunks.iter().filter(|_| at_ms < history.through_ms);
-        for chunk in chunks.filter(|it| it.time_max_ms > at_ms && it.end > indexes.start) {
+        for chunk in chunks.filter(|chunk| chunk.time_max_ms > at_ms && chunk.end > indexes.start) {
             let entries = self.read_chunk(chunk, indexes.clone()).await?;
             if let Some(entry) = entries.iter().find(|entry| entry.time_ms > at_ms) {
                 return Ok(entry.position.index);
@@ -289,7 +290,7 @@ impl Backup {
 impl CoordinatorLog {
     fn note(&self, group: u32, causes: &mut Causes) {
         let mut table = self.base.clone();
-        undelivered_commits(&table).for_each(|it| causes.note_decision(it, (group, 0)));
+        undelivered_commits(&table).for_each(|transaction| causes.note_decision(transaction, (group, 0)));
         for (entry, command) in &self.commands {
             match command {
                 Some(command) => {
@@ -303,7 +304,7 @@ impl CoordinatorLog {
 
     fn table_at(&self, end: u64) -> GroupTable {
         let mut table = self.base.clone();
-        for (entry, command) in self.commands.iter().take_while(|it| it.0.position.index < end) {
+        for (entry, command) in self.commands.iter().take_while(|(entry, _)| entry.position.index < end) {
             match command {
                 Some(command) => drop(table.apply(entry.position, command)),
                 None => table.apply_blank(entry.position),
@@ -326,7 +327,7 @@ fn decoded<T>(
 
 fn undelivered_commits(table: &GroupTable) -> impl Iterator<Item = &Transaction> {
     let active = table.transactions().active().iter();
-    active.filter(|(_, active)| active.decision == Some(Decision::Commit)).map(|it| it.0)
+    active.filter(|(_, active)| active.decision == Some(Decision::Commit)).map(|(transaction, _)| transaction)
 }
 
 /// Whether a restore needs the groups of this topic, or those of the tables if it is empty.
@@ -342,13 +343,13 @@ pub(crate) fn newest_ms(
     options: &RestoreOptions,
 ) -> BackupResult<u64> {
     let topic = &request.topic;
-    let needed = latest.groups.iter().filter(|it| needs(request, options, &it.topic));
+    let needed = latest.groups.iter().filter(|group| needs(request, options, &group.topic));
     let newest_ms = if topic.is_empty() && options.without.is_empty() {
         through_ms(latest)
     } else if needed.clone().any(|group| group.topic == *topic) {
         common_ms(needed).or(through_ms(latest))
     } else {
-        latest.deleted.iter().rfind(|deleted| deleted.topic == *topic).map(|it| it.through_ms)
+        latest.deleted.iter().rfind(|deleted| deleted.topic == *topic).map(|deleted| deleted.through_ms)
     };
     newest_ms.ok_or_else(|| missing(format!("the backup has no topic {topic}")))
 }
@@ -356,7 +357,7 @@ pub(crate) fn newest_ms(
 /// Notes what the backup has beyond the plan's moment.
 fn note_newer(plan: &mut RestorePlan, latest: &Manifest) {
     let groups = plan.topics.iter().flat_map(|topic| &topic.partitions);
-    let groups = Vec::from_iter(groups.filter_map(|it| group_in(latest, it.group)));
+    let groups = Vec::from_iter(groups.filter_map(|partition| group_in(latest, partition.group)));
     let newest_ms = groups.iter().map(|group| group.through_ms).max().unwrap_or(0);
     if newest_ms <= plan.at_ms {
         return;
@@ -407,15 +408,17 @@ fn commits(table: &GroupTable, topics: &[TopicPlan], at_ms: u64) -> Vec<Bytes> {
         bound.zip(plan.partitions.first()).is_none_or(|(bound, first)| bound.0 == first.group)
     };
     let names: BTreeMap<&str, (TopicName, usize)> =
-        BTreeMap::from_iter(topics.iter().filter(has_offsets).filter_map(|it| {
-            Some((it.topic.as_str(), (it.new_name.parse().ok()?, it.partitions.len())))
+        BTreeMap::from_iter(topics.iter().filter(has_offsets).filter_map(|plan| {
+            Some((plan.topic.as_str(), (plan.new_name.parse().ok()?, plan.partitions.len())))
         }));
     let mut commits = Vec::new();
     for group in BTreeSet::from_iter(table.group_names()) {
         let offsets = table.offsets(group).into_iter().flatten();
         let offsets = Vec::from_iter(offsets.filter_map(|((topic, partition), at)| {
-            let (name, _) = names.get(topic.as_str()).filter(|it| (*partition as usize) < it.1)?;
-            let (offset, metadata, kafka) = (at.offset, at.metadata.clone(), at.kafka);
+            let (name, _) = names.get(topic.as_str()).filter(|(_, count)| (*partition as usize) < *count)?;
+            let offset = at.offset;
+            let metadata = at.metadata.clone();
+            let kafka = at.kafka;
             Some(OffsetCommit {
                 topic: name.clone(),
                 partition: *partition,
@@ -425,8 +428,9 @@ fn commits(table: &GroupTable, topics: &[TopicPlan], at_ms: u64) -> Vec<Bytes> {
             })
         }));
         commits.extend(offsets.chunks(OFFSETS_PER_COMMIT).map(|offsets| {
-            let (group, offsets, time) =
-                (group.clone(), offsets.to_vec(), EntryTime::from_ms(at_ms));
+            let group = group.clone();
+            let offsets = offsets.to_vec();
+            let time = EntryTime::from_ms(at_ms);
             GroupCommand::Commit(CommitOffsets {
                 group,
                 offsets,

@@ -18,9 +18,9 @@ pub(crate) const LOSSES: [Kind; 2] = [Kind::Missing, Kind::Damaged];
 pub struct Ended<'a> {
     /// Read AFTER the uploads: no pass removes an erasure's records before a manifest has it.
     pub metadata: &'a MetadataState,
-    /// The manifest to name as the oldest, and the window's start with it.
+    /// The sequence of the oldest manifest to keep, and the start of the window that it allows.
     pub oldest: (u64, u64),
-    /// Those among the metadata's entries of this round.
+    /// The deletions of topics among the metadata's entries of this round.
     pub deletions: Vec<Deletion>,
     pub finished_ms: u64,
 }
@@ -30,7 +30,7 @@ pub struct Deletion {
     pub time_ms: u64,
 }
 
-/// All groups that serve, with what `latest` has of them.
+/// Begins the next manifest: it lists all groups that serve, each with its state in `latest`.
 #[must_use]
 pub fn begin_round(latest: &Manifest, metadata: &MetadataState, started_ms: u64) -> Manifest {
     let tables = metadata.groups().range(..GroupId::PARTITION_FIRST).map(|(group, _)| (group, ""));
@@ -40,7 +40,9 @@ pub fn begin_round(latest: &Manifest, metadata: &MetadataState, started_ms: u64)
         .flat_map(|(name, topic)| topic.partitions.iter().map(move |group| (group, name.as_str())));
     let groups = BTreeMap::from_iter(tables.chain(partitions)).into_iter().map(|(group, topic)| {
         // A new group had no entries when the last round began.
-        let (group, topic, through_ms) = (group.0, topic.to_owned(), latest.started_ms);
+        let group = group.0;
+        let topic = topic.to_owned();
+        let through_ms = latest.started_ms;
         let new = GroupBackup { group, topic, through_ms, ..GroupBackup::default() };
         group_in(latest, group).cloned().unwrap_or(new)
     });
@@ -54,7 +56,7 @@ pub fn begin_round(latest: &Manifest, metadata: &MetadataState, started_ms: u64)
         group_next: hidden.copied().fold(metadata.group_next(), GroupId::min).0,
         groups: groups.collect(),
         cluster_id: metadata.cluster_id().map(Into::into).unwrap_or_default(),
-        sources: sources.map(|(folder, it)| (folder.to_string(), it.url.clone())).collect(),
+        sources: sources.map(|(folder, source)| (folder.to_string(), source.url.clone())).collect(),
         is_restoring: metadata.restores().running.is_some(),
         ..latest.clone()
     }
@@ -71,7 +73,7 @@ pub fn end_round(next: &mut Manifest, latest: &Manifest, ended: Ended<'_>) {
         (next.oldest, next.since_ms) = (ended.oldest.0, next.since_ms.max(ended.oldest.1));
     }
     let mut deleted = BTreeMap::new();
-    for group in latest.groups.iter().filter(|it| group_in(next, it.group).is_none()) {
+    for group in latest.groups.iter().filter(|group| group_in(next, group.group).is_none()) {
         let through_ms = deleted.entry(group.topic.clone()).or_insert(u64::MAX);
         *through_ms = group.through_ms.min(*through_ms);
     }
@@ -79,7 +81,7 @@ pub fn end_round(next: &mut Manifest, latest: &Manifest, ended: Ended<'_>) {
     gaps.extend(ended.deletions.into_iter().map(|deletion| deletion_gap(deletion, latest)));
     for (topic, through_ms) in deleted {
         // The metadata's upload may lag, or its entry be purged. The gap is there all the same.
-        if !deletion_gaps(&gaps, &topic).any(|it| it.before_ms >= Some(latest.started_ms)) {
+        if !deletion_gaps(&gaps, &topic).any(|gap| gap.before_ms >= Some(latest.started_ms)) {
             let deletion = Deletion { topic: topic.clone(), time_ms: next.started_ms };
             gaps.push(deletion_gap(deletion, latest));
         }
@@ -90,7 +92,7 @@ pub fn end_round(next: &mut Manifest, latest: &Manifest, ended: Ended<'_>) {
     note_broken(&mut gaps, next, latest);
     close_repaired(&mut gaps, next);
     note_lost_with_source(&mut gaps, next);
-    gaps.retain(|gap| gap.moments.iter().any(|it| it.before_ms.is_none_or(|ms| ms > since_ms)));
+    gaps.retain(|gap| gap.moments.iter().any(|moments| moments.before_ms.is_none_or(|ms| ms > since_ms)));
     next.gaps = gaps;
     erasures::carry(next, ended.metadata);
 }
@@ -101,7 +103,7 @@ pub fn has_news(next: &Manifest, latest: &Manifest, own_entries: u64) -> bool {
     let is_same = |(next, latest): (&GroupBackup, &GroupBackup)| {
         let own = if next.group == GroupId::METADATA.0 { own_entries } else { 0 };
         let (after, before) = (next.chain.as_ref(), latest.chain.as_ref());
-        after.map(|it| (it.number, it.end)) == before.map(|it| (it.number, it.end + own))
+        after.map(|chain| (chain.number, chain.end)) == before.map(|chain| (chain.number, chain.end + own))
             && (next.group, next.damaged_number) == (latest.group, latest.damaged_number)
             && next.lost == latest.lost
     };
@@ -132,7 +134,7 @@ pub fn is_damaged(group: &GroupBackup) -> bool {
     !group.lost.is_empty() || group.chain.iter().any(|chain| chain.number < group.damaged_number)
 }
 
-/// As clients get them, the earliest first.
+/// Returns the gaps as clients get them, the earliest first.
 #[must_use]
 pub fn public_gaps(gaps: &[Gap]) -> Vec<BackupGap> {
     let mut gaps = Vec::from_iter(gaps.iter().filter_map(|gap| gap.moments.clone()));
@@ -162,9 +164,9 @@ pub(crate) fn note_broken(gaps: &mut Vec<Gap>, next: &Manifest, latest: &Manifes
     if next.through_ms > gap_ms {
         open_gaps(gaps, &[Kind::Broken]).for_each(|gap| gap.before_ms = Some(latest.finished_ms));
     }
-    let mut open = BTreeSet::from_iter(open_gaps(gaps, &[Kind::Broken]).map(|it| it.topic.clone()));
+    let mut open = BTreeSet::from_iter(open_gaps(gaps, &[Kind::Broken]).map(|gap| gap.topic.clone()));
     let broken =
-        next.groups.iter().filter(|it| it.gap_ms == next.started_ms && latest.since_ms > 0);
+        next.groups.iter().filter(|group| group.gap_ms == next.started_ms && latest.since_ms > 0);
     for group in broken.filter(|group| open.insert(group.topic.clone())) {
         let cause = Some(group.gap_cause.as_str()).filter(|cause| !cause.is_empty());
         let cause = cause.unwrap_or("its entries were purged before their upload").to_owned();
@@ -200,8 +202,8 @@ fn close_repaired(gaps: &mut [Gap], next: &Manifest) {
 /// Begins a gap for each topic that was still being copied from another folder when that lost its
 /// records. This backup never had them, so the gap has all its moments.
 fn note_lost_with_source(gaps: &mut Vec<Gap>, next: &Manifest) {
-    let mut open = BTreeSet::from_iter(open_gaps(gaps, &LOSSES).map(|it| it.topic.clone()));
-    let lost = next.groups.iter().filter(|it| it.is_copying && !it.lost.is_empty());
+    let mut open = BTreeSet::from_iter(open_gaps(gaps, &LOSSES).map(|gap| gap.topic.clone()));
+    let lost = next.groups.iter().filter(|group| group.is_copying && !group.lost.is_empty());
     for group in lost.filter(|group| open.insert(group.topic.clone())) {
         let cause = "the store of an earlier backup has lost some of its records".to_owned();
         gaps.push(gap(Kind::Missing, &group.topic, next.since_ms.saturating_sub(1), cause));

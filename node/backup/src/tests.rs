@@ -49,7 +49,7 @@ async fn a_restore_has_the_topics_and_entries_of_its_moment() {
     cluster.create("later");
     cluster.round().await;
     let plan = cluster.backup.plan(&request("", Some(at_ms)), &Default::default()).await.unwrap();
-    assert_eq!(Vec::from_iter(plan.topics.iter().map(|it| &*it.topic)), ["orders"]);
+    assert_eq!(Vec::from_iter(plan.topics.iter().map(|topic| &*topic.topic)), ["orders"]);
     assert_eq!(plan.topics[0].partitions[0].chain.as_ref().unwrap().end, 1);
     assert!(plan.notes[0].contains("newer moments"), "{:?}", plan.notes);
 }
@@ -57,7 +57,8 @@ async fn a_restore_has_the_topics_and_entries_of_its_moment() {
 #[tokio::test]
 async fn a_round_that_only_has_its_own_record_is_no_news() {
     let mut cluster = with_two_topics().await;
-    let (latest, next) = (cluster.latest.clone(), cluster.round().await);
+    let latest = cluster.latest.clone();
+    let next = cluster.round().await;
     assert!(!has_news(&next, &latest, 1));
     cluster.append("orders");
     assert!(has_news(&cluster.round().await, &next, 1));
@@ -72,7 +73,7 @@ async fn a_chain_that_begins_again_leaves_a_gap_with_its_cause() {
     cluster.round().await;
     let gaps = public_gaps(&cluster.round().await.gaps);
     assert_eq!(
-        Vec::from_iter(gaps.iter().map(|it| (&*it.topic, &*it.cause))),
+        Vec::from_iter(gaps.iter().map(|gap| (&*gap.topic, &*gap.cause))),
         [("orders", "purged")]
     );
     assert_eq!(cluster.backup.verify(false, |_| {}).await.unwrap().gaps, gaps);

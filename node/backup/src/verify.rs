@@ -26,11 +26,11 @@ pub struct Verified {
     pub since_ms: u64,
     pub through_ms: u64,
     pub topics: usize,
-    /// Of all chains and segments.
+    /// The size of all chains and segments.
     pub bytes: u64,
     /// Empty if the backup is whole.
     pub faults: BTreeSet<String>,
-    /// Also those that no fault has caused.
+    /// All gaps, including those that no fault has caused.
     pub gaps: Vec<BackupGap>,
     /// The topics that have moments beyond `through_ms`, each with its newest.
     pub newer: BTreeMap<String, u64>,
@@ -45,12 +45,12 @@ pub struct Verified {
 /// One verification. It goes from the oldest manifest to the newest.
 struct Walk<'a> {
     checker: Checker<'a>,
-    /// The last one that could be read.
+    /// The last manifest that could be read.
     previous: Manifest,
-    /// Why one after it could not.
+    /// Why a manifest after `previous` could not be read.
     skipped: Option<BackupError>,
     gaps: Vec<Gap>,
-    /// Each with the newest manifest that has it.
+    /// Each fault's message, with the sequence of the newest manifest that has the fault.
     faults: BTreeMap<String, u64>,
     last: BTreeMap<u32, Faults>,
 }
@@ -83,15 +83,15 @@ impl Backup {
 
     /// Checks all objects of a plan's partitions. Returns the folders that have their segments.
     pub async fn check_plan(&self, plan: &RestorePlan) -> BackupResult<BTreeSet<ClusterId>> {
-        let (request, options) = (plan.request.clone(), plan.options.clone());
-        let (request, options) = (request.unwrap_or_default(), options.unwrap_or_default());
+        let request = plan.request.clone().unwrap_or_default();
+        let options = plan.options.clone().unwrap_or_default();
         let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions);
-        let chains = partitions.filter_map(|it| Some((it.group, it.chain.as_ref()?))).collect();
+        let chains = partitions.filter_map(|partition| Some((partition.group, partition.chain.as_ref()?))).collect();
         let mut checker = Checker::new(self, options.quick).await?;
         let mut found = checker.check(chains).await?;
         let mut faults = Vec::new();
         for topic in &plan.topics {
-            for own in topic.partitions.iter().filter_map(|it| found.remove(&it.group)) {
+            for own in topic.partitions.iter().filter_map(|partition| found.remove(&partition.group)) {
                 faults.extend(own.errors().map(|error| (topic.topic.clone(), error.clone())));
             }
         }
@@ -102,7 +102,7 @@ impl Backup {
         }
     }
 
-    /// `faults` are those of topics, or of the tables.
+    /// The error that refuses a restore. Each of `faults` has its topic, empty for the tables.
     async fn refusal(
         &self,
         request: &RestoreRequest,
@@ -113,7 +113,7 @@ impl Backup {
         let more = texts.len().saturating_sub(FAULTS_NAMED_MAX);
         let mut text = Vec::from_iter(texts.into_iter().take(FAULTS_NAMED_MAX));
         text.extend((more > 0).then(|| format!("{more} more objects are missing or damaged")));
-        let known = faults.iter().filter_map(|(_, it)| Some((it.object()?.to_owned(), it.clone())));
+        let known = faults.iter().filter_map(|(_, error)| Some((error.object()?.to_owned(), error.clone())));
         let verified = match self.walk(true, known.collect(), |_| {}).await {
             Err(error) if error.is_loss() => Verified::default(),
             verified => verified?,
@@ -121,10 +121,10 @@ impl Backup {
         let latest = self.latest().await.ok().flatten().unwrap_or_default();
         let mut ms = request.at_ms.or(newest_ms(&latest, request, options).ok()).unwrap_or(0);
         let gaps = verified.gaps.iter().filter(|gap| needs(request, options, &gap.topic));
-        let topics = faults.iter().map(|(topic, _)| topic.as_str()).filter(|it| !it.is_empty());
+        let topics = faults.iter().map(|(topic, _)| topic.as_str()).filter(|topic| !topic.is_empty());
         let mut topics = BTreeSet::from_iter(topics);
         let losses = public_gaps(&verified.losses);
-        let lost = losses.iter().filter(|it| needs(request, options, &it.topic) && covers(it, ms));
+        let lost = losses.iter().filter(|gap| needs(request, options, &gap.topic) && covers(gap, ms));
         topics.extend(lost.map(|gap| gap.topic.as_str()));
         // The latest gap comes first, so each earlier one is met after it.
         gaps.rev().for_each(|gap| ms = if covers(gap, ms) { gap.after_ms } else { ms });
@@ -147,7 +147,7 @@ impl Backup {
     ) -> BackupResult<Verified> {
         let incomplete = || BackupError::Missing("its first backup is not complete".to_owned());
         let Newest { manifest, faults, .. } = self.newest().await?;
-        let latest = manifest.filter(|it| it.since_ms > 0).ok_or_else(incomplete)?;
+        let latest = manifest.filter(|latest| latest.since_ms > 0).ok_or_else(incomplete)?;
         let through_ms = through_ms(&latest).ok_or_else(incomplete)?;
         let mut walk = Walk {
             checker: Checker::new(self, is_quick).await?,
@@ -161,7 +161,7 @@ impl Backup {
         for first in (latest.oldest..=latest.sequence).step_by(REQUESTS_AT_ONCE) {
             // No read is left unpolled during `take`, where its deadline would pass.
             let sequences = (first..=latest.sequence).take(REQUESTS_AT_ONCE);
-            let manifests = join_all(sequences.map(|it| self.manifest(it))).await;
+            let manifests = join_all(sequences.map(|sequence| self.manifest(sequence))).await;
             for (sequence, manifest) in (first..).zip(manifests) {
                 match manifest {
                     Ok(manifest) => walk.take(manifest).await?,
@@ -178,7 +178,7 @@ impl Backup {
         let Manifest { oldest, since_ms, .. } = self.latest().await?.ok_or_else(incomplete)?;
         walk.faults.retain(|_, sequence| *sequence >= oldest);
         walk.gaps
-            .retain(|it| it.moments.iter().any(|it| it.before_ms.is_none_or(|ms| ms > since_ms)));
+            .retain(|gap| gap.moments.iter().any(|moments| moments.before_ms.is_none_or(|ms| ms > since_ms)));
         if oldest > latest.sequence {
             walk.gaps.clear();
             walk.last.clear();
@@ -188,7 +188,7 @@ impl Backup {
 }
 
 impl Verified {
-    /// Of a backup that could not be read at all.
+    /// The result for a backup that could not be read at all.
     #[must_use]
     pub fn failed(error: &BackupError) -> Self {
         Self { faults: [error.to_string()].into(), ..Self::default() }
@@ -211,7 +211,7 @@ impl Verified {
 
 impl Walk<'_> {
     async fn take(&mut self, manifest: Manifest) -> BackupResult<()> {
-        let chains = manifest.groups.iter().filter_map(|it| Some((it.group, it.chain.as_ref()?)));
+        let chains = manifest.groups.iter().filter_map(|group| Some((group.group, group.chain.as_ref()?)));
         self.last = self.checker.check(chains.collect()).await?;
         let mut damaged = BTreeMap::new();
         for (group, faults) in &self.last {
@@ -221,21 +221,22 @@ impl Walk<'_> {
                 damaged.entry(topic).or_insert(error);
             }
         }
-        let (previous, skipped) = (&self.previous, self.skipped.take());
+        let previous = &self.previous;
+        let skipped = self.skipped.take();
         if let Some(error) = skipped.as_ref().filter(|_| !continues(&manifest, previous)) {
             let mut gap = loss("", previous.through_ms, error);
-            gap.moments.iter_mut().for_each(|it| it.before_ms = Some(manifest.finished_ms));
+            gap.moments.iter_mut().for_each(|moments| moments.before_ms = Some(manifest.finished_ms));
             self.gaps.push(gap);
         }
         for gap in open_gaps(&mut self.gaps, &LOSSES) {
             gap.before_ms =
                 damaged.remove(gap.topic.as_str()).map_or(Some(manifest.finished_ms), |_| None);
         }
-        self.gaps.extend(damaged.iter().map(|(topic, it)| loss(topic, previous.through_ms, it)));
+        self.gaps.extend(damaged.iter().map(|(topic, error)| loss(topic, previous.through_ms, error)));
         match previous.sequence {
             0 => self
                 .gaps
-                .extend(manifest.gaps.iter().filter(|it| it.kind() == Kind::Broken).cloned()),
+                .extend(manifest.gaps.iter().filter(|gap| gap.kind() == Kind::Broken).cloned()),
             _ => note_broken(&mut self.gaps, &manifest, previous),
         }
         self.previous = manifest;
@@ -261,8 +262,8 @@ impl Walk<'_> {
             let chain = group_in(latest, group).and_then(|group| group.chain.as_ref());
             verified
                 .damaged
-                .extend(chain.filter(|_| !parts.is_empty()).map(|it| (group, it.number)));
-            let suspects = segments.iter().map(|it| Suspect { group, segment: it.0.encode() });
+                .extend(chain.filter(|_| !parts.is_empty()).map(|chain| (group, chain.number)));
+            let suspects = segments.iter().map(|(segment, _)| Suspect { group, segment: segment.encode() });
             verified.suspects.extend(suspects);
         }
         verified
@@ -285,7 +286,7 @@ fn loss(topic: &str, after_ms: u64, error: &BackupError) -> Gap {
 fn continues(later: &Manifest, earlier: &Manifest) -> bool {
     let is_kept = earlier.groups.iter().all(|group| group_in(later, group.group).is_some());
     let is_joined = later.groups.iter().all(|group| {
-        let before = group_in(earlier, group.group).and_then(|it| it.chain.as_ref());
+        let before = group_in(earlier, group.group).and_then(|backup| backup.chain.as_ref());
         let mut chain = Chain { end: before.map_or(0, |chain| chain.end), ..Chain::default() };
         group.chain.iter().all(|after| {
             extend(&mut chain, &after.chunks);

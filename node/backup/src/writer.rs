@@ -12,7 +12,7 @@ use crate::{Backup, BackupResult, Entry, VERSION};
 /// An object is uploaded once it has this size.
 const OBJECT_BYTES: u64 = 16 << 20;
 
-/// What it returns is in the store only after [`flush`](Self::flush).
+/// Packs chunks or pages into objects. They are surely stored only after [`flush`](Self::flush).
 pub struct ObjectWriter {
     backup: Backup,
     /// Its objects have this name, followed by their numbers.
@@ -41,8 +41,8 @@ pub fn encode_chunk(entries: &[Entry]) -> (Chunk, Bytes) {
         start,
         end: start + entries.len() as u64,
         time_max_ms: entries.iter().map(|entry| entry.time_ms).max().unwrap_or(0),
-        has_transactions: entries.iter().any(|it| LogCommand::has_transactions(&it.command)),
-        changes_segments: Some(entries.iter().any(|it| Clean::changes_segments(&it.command))),
+        has_transactions: entries.iter().any(|entry| LogCommand::has_transactions(&entry.command)),
+        changes_segments: Some(entries.iter().any(|entry| Clean::changes_segments(&entry.command))),
         ..Chunk::default()
     };
     (chunk, writer.finish_with_checksum())
@@ -74,14 +74,16 @@ impl ObjectWriter {
 
     /// Returns the page's object. Flush BEFORE the first chunk: an object has only one of the two.
     pub async fn add_page(&mut self, page: Bytes) -> BackupResult<String> {
-        let (object, mut length) = (self.object(), Writer::default());
+        let object = self.object();
+        let mut length = Writer::default();
         length.count(page.len());
         self.add([length.finish(), page]).await.map(|()| object)
     }
 
     pub async fn flush(&mut self) -> BackupResult<()> {
         if self.bytes > 0 {
-            let (name, parts) = (self.backup.name(&self.object()), std::mem::take(&mut self.parts));
+            let name = self.backup.name(&self.object());
+            let parts = std::mem::take(&mut self.parts);
             (self.count, self.bytes) = (self.count + 1, 0);
             self.backup.store.put(&name, parts, PutMode::Overwrite).await?;
         }

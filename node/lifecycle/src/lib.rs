@@ -50,14 +50,14 @@ pub struct Lifecycle {
 #[derive(Default)]
 struct State {
     stored: Stored,
-    /// By topic; the background scrub has none.
+    /// The scrubs by topic. The background scrub's key is `None`.
     scrubs: BTreeMap<Option<String>, v1::Scrub>,
     damage: BTreeMap<GroupId, (ReplicaId, String)>,
     /// A sweep has met a damaged entry.
     wants_scrub: bool,
     /// The node's repairs up to the end of the last scrub.
     repaired: u64,
-    /// The damaged copies of some of those are still in the files.
+    /// The damaged copies of some repaired data are still in the files.
     wants_sweep: bool,
 }
 
@@ -102,7 +102,7 @@ fn scan_interval(lifecycle: &Lifecycle) -> Duration {
         .max(limits::CLEANER_INTERVAL)
 }
 
-/// If a crash loses the write, work is only repeated.
+/// Stores the progress without a sync: if a crash loses the write, work is only repeated.
 fn store(lifecycle: &Lifecycle, change: impl FnOnce(&mut Stored)) {
     let stored = &mut lifecycle.state.lock().stored;
     change(stored);

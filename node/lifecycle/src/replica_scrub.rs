@@ -53,7 +53,8 @@ impl ReplicaScrub<'_> {
         let mut ranges = keys::ranges_of_group(self.replica.raft().group());
         ranges.retain(|(space, _)| *space == Space::State);
         while !ranges.is_empty() {
-            let (step, engine) = (self.begin_step().await, self.lifecycle.host.engine().clone());
+            let step = self.begin_step().await;
+            let engine = self.lifecycle.host.engine().clone();
             let check = move || {
                 let mut bytes = 0;
                 while let Some((space, mut range)) = ranges.pop_if(|_| bytes < STEP_BYTES) {
@@ -77,10 +78,13 @@ impl ReplicaScrub<'_> {
 
     /// Goes on after an entry that can't be repaired, up to a limit: each takes seconds.
     async fn check_entries(&self) -> Result<(), ScrubError> {
-        let (log, engine) = (self.replica.raft().log(), &**self.lifecycle.host.engine());
-        let begin = || self.replica.partition().map(|it| ChainCheck::new(it, engine));
+        let log = self.replica.raft().log();
+        let engine = &**self.lifecycle.host.engine();
+        let begin = || self.replica.partition().map(|partition| ChainCheck::new(partition, engine));
         let mut chain = run_in_place(WorkClass::Upkeep, begin).await;
-        let (mut indexes, mut bytes_max, mut errors) = (log.settled(), STEP_BYTES, Vec::new());
+        let mut indexes = log.settled();
+        let mut bytes_max = STEP_BYTES;
+        let mut errors = Vec::new();
         while !indexes.is_empty() && !log.is_closed() && errors.len() < limits::SCRUB_FAILURES_MAX {
             let step = self.begin_step().await;
             let entries = log.scrub(indexes.clone(), bytes_max).await.unwrap_or_else(|error| {
@@ -124,11 +128,12 @@ impl ReplicaScrub<'_> {
     }
 
     async fn compare(&self, partition: &Partition) -> Result<(), ScrubError> {
-        let (view, lifecycle) = (partition.view(), self.lifecycle);
+        let view = partition.view();
+        let lifecycle = self.lifecycle;
         let members = self.replica.raft().status().members;
         let others = members
             .values()
-            .filter(|it| **it != lifecycle.host.me() && lifecycle.host.liveness().is_alive(**it));
+            .filter(|node| **node != lifecycle.host.me() && lifecycle.host.liveness().is_alive(**node));
         let links = Vec::from_iter(others.filter_map(|other| lifecycle.host.peer(*other)));
         let offset = view.high_watermark;
         let request = pb::OffsetRequest {

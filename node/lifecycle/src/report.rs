@@ -51,7 +51,7 @@ impl Lifecycle {
         let damage = self.damage().into_iter().take(limits::REPORTED_PARTITIONS_MAX).collect();
         let state = self.state.lock();
         let verifications =
-            state.scrubs.iter().filter_map(|(topic, it)| Some((topic.clone()?, it.clone())));
+            state.scrubs.iter().filter_map(|(topic, scrub)| Some((topic.clone()?, scrub.clone())));
         let node = Some(v1::NodeIntegrity {
             node_id: self.host.label().0,
             scrubbed_ms: state.stored.scrubbed_ms,
@@ -72,7 +72,7 @@ impl Lifecycle {
     /// Calls [`own_report`](Self::own_report) on all live nodes.
     pub async fn survey(&self, verify: Option<&str>) -> IntegritySurvey {
         let mut members =
-            Vec::from_iter(self.host.metadata().members().map(|(uuid, it)| (it.label.0, uuid)));
+            Vec::from_iter(self.host.metadata().members().map(|(uuid, member)| (member.label.0, uuid)));
         members.sort_unstable();
         let answers = members.into_iter().map(|(id, uuid)| async move {
             let verify = verify.map(str::to_owned);
@@ -97,7 +97,7 @@ impl Lifecycle {
 
     fn erasing_replicas(&self) -> Vec<pb::ErasingReplica> {
         let topics = BTreeSet::from_iter(
-            self.host.metadata().open_erasures().map(|it| it.1.request.topic_id),
+            self.host.metadata().open_erasures().map(|(_, erasure)| erasure.request.topic_id),
         );
         let mut found = Vec::new();
         self.host.registry().each_local_replica(|replica| match replica.kind {
@@ -111,12 +111,12 @@ impl Lifecycle {
             let failure = open
                 .as_ref()
                 .and_then(|open| open.cleaner().clean_failure())
-                .map(|it| it.to_string());
+                .map(|error| error.to_string());
             pb::ErasingReplica {
                 topic_id: Bytes::copy_from_slice(topic_id.0.as_bytes()),
                 partition,
-                hidden_id: open.as_ref().map_or(0, |it| it.view().erasure_id()),
-                removed_id: open.as_ref().map_or(0, |it| it.removed_erasure_id()),
+                hidden_id: open.as_ref().map_or(0, |open| open.view().erasure_id()),
+                removed_id: open.as_ref().map_or(0, |open| open.removed_erasure_id()),
                 failure: failure.or_else(|| self.host.registry().why_closed(group)),
                 is_open: open.is_some(),
             }
@@ -129,21 +129,21 @@ impl IntegritySurvey {
     /// The number of partitions in which no replica hides the key yet, and whether all replicas of
     /// the nodes that have answered do.
     pub fn hiding(&self, id: u64, request: &Erase) -> (usize, bool) {
-        let answers = || self.0.iter().flat_map(|it| &it.2);
+        let answers = || self.0.iter().flat_map(|(_, _, answer)| answer);
         let replicas = || answers().flat_map(|answer| replicas_of(answer, request));
         let hidden =
-            BTreeSet::from_iter(replicas().filter(|it| it.hidden_id >= id).map(|it| it.partition));
-        let all_hide = answers().all(|it| it.erasure_id >= id)
-            && replicas().all(|it| it.hidden_id >= id || !it.is_open);
+            BTreeSet::from_iter(replicas().filter(|replica| replica.hidden_id >= id).map(|replica| replica.partition));
+        let all_hide = answers().all(|answer| answer.erasure_id >= id)
+            && replicas().all(|replica| replica.hidden_id >= id || !replica.is_open);
         ((0..request.partitions).len() - hidden.len(), all_hide)
     }
 
     pub fn describe(&self, metadata: &MetadataState) -> v1::DescribeIntegrityResponse {
         let erasures = metadata.erasures().iter();
         v1::DescribeIntegrityResponse {
-            nodes: self.0.iter().filter_map(|it| it.2.as_ref()?.node.clone()).collect(),
-            missing: self.0.iter().filter(|it| it.2.is_none()).map(|it| it.0).collect(),
-            erasures: erasures.map(|(id, it)| self.describe_erasure(metadata, *id, it)).collect(),
+            nodes: self.0.iter().filter_map(|(_, _, answer)| answer.as_ref()?.node.clone()).collect(),
+            missing: self.0.iter().filter(|(_, _, answer)| answer.is_none()).map(|(id, ..)| *id).collect(),
+            erasures: erasures.map(|(id, erasure)| self.describe_erasure(metadata, *id, erasure)).collect(),
         }
     }
 
@@ -154,7 +154,7 @@ impl IntegritySurvey {
         erasure: &Erasure,
     ) -> v1::Erasure {
         let Erasure { request, swept, done_ms, .. } = erasure;
-        let missing = self.0.iter().filter(|it| done_ms.is_none() && !swept.contains(&it.1));
+        let missing = self.0.iter().filter(|(_, uuid, _)| done_ms.is_none() && !swept.contains(uuid));
         let missing = missing.map(|(node, _, answer)| match answer {
             Some(answer) => format!("node {node} {}", what_is_missing(answer, id, request)),
             None => format!("node {node} does not answer"),
@@ -179,14 +179,14 @@ fn replicas_of<'a>(
     answer
         .replicas
         .iter()
-        .filter(move |it| it.topic_id == topic_id[..] && it.partition < request.partitions)
+        .filter(move |replica| replica.topic_id == topic_id[..] && replica.partition < request.partitions)
 }
 
 fn what_is_missing(answer: &pb::SurveyIntegrityResponse, id: u64, request: &Erase) -> String {
-    let stored = Vec::from_iter(replicas_of(answer, request).filter(|it| it.removed_id < id));
+    let stored = Vec::from_iter(replicas_of(answer, request).filter(|replica| replica.removed_id < id));
     let because =
         |why: &Option<String>| why.as_ref().map_or(String::new(), |why| format!(": {why}"));
-    let Some(worst) = stored.iter().min_by_key(|it| (it.hidden_id >= id, it.failure.is_none()))
+    let Some(worst) = stored.iter().min_by_key(|replica| (replica.hidden_id >= id, replica.failure.is_none()))
     else {
         return format!("has not swept its files{}", because(&answer.sweep_failure));
     };

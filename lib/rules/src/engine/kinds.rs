@@ -56,17 +56,17 @@ impl Engine {
         };
         match &rule.kind {
             Kind::Route | Kind::Webhook(_) => Ok(self.emit(Draft::reshaped(rule, input)?)?),
-            Kind::OncePer { window_ms } => keyed(&|engine, it| engine.once_per(it, *window_ms)),
+            Kind::OncePer { window_ms } => keyed(&|engine, selected| engine.once_per(selected, *window_ms)),
             Kind::Window { length_ms, fold } => {
-                keyed(&|engine, it| engine.window(it, *length_ms, fold))
+                keyed(&|engine, selected| engine.window(selected, *length_ms, fold))
             }
-            Kind::Threshold { fold, when } => keyed(&|engine, it| engine.threshold(it, fold, when)),
+            Kind::Threshold { fold, when } => keyed(&|engine, selected| engine.threshold(selected, fold, when)),
             Kind::Match { parts, within_ms } => {
                 let mut is_undecided = false;
                 for (name, filter) in parts {
                     match holds(name, filter)? {
                         Some(true) => {
-                            return keyed(&|engine, it| engine.part(it, name, parts, *within_ms));
+                            return keyed(&|engine, selected| engine.part(selected, name, parts, *within_ms));
                         }
                         decided => is_undecided |= decided.is_none(),
                     }
@@ -77,7 +77,7 @@ impl Engine {
             Kind::Expect { after, expect, within_ms } => {
                 match (holds("after", after)?, holds("expect", expect)?) {
                     (Some(true), meets) => {
-                        keyed(&|engine, it| engine.open(it, *within_ms, meets == Some(true)))
+                        keyed(&|engine, selected| engine.open(selected, *within_ms, meets == Some(true)))
                     }
                     (_, Some(true)) => keyed(&Engine::meet),
                     (opens, meets) => {
@@ -89,7 +89,7 @@ impl Engine {
             Kind::States(machine) => {
                 match value_of("state_of", &machine.state_of, event, &Json::Null)? {
                     Json::String(to) if machine.next.contains_key(&to) => {
-                        keyed(&|engine, it| engine.transition(it, machine, &to))
+                        keyed(&|engine, selected| engine.transition(selected, machine, &to))
                     }
                     _ => Ok(()),
                 }
@@ -109,8 +109,8 @@ impl Engine {
         self.store.set(key, None);
     }
 
-    fn once_per(&mut self, it: Keyed<'_, '_>, window_ms: i64) -> Step {
-        let Keyed { rule, input, key, time_ms } = it;
+    fn once_per(&mut self, keyed: Keyed<'_, '_>, window_ms: i64) -> Step {
+        let Keyed { rule, input, key, time_ms } = keyed;
         self.check_open(time_ms + window_ms + rule.lateness_ms)?;
         let passed_ms: Option<i64> = self.get(key);
         if passed_ms.is_some_and(|passed_ms| time_ms < passed_ms + window_ms) {
@@ -121,15 +121,15 @@ impl Engine {
         self.put(key, time_ms + 2 * window_ms + rule.lateness_ms, &time_ms)
     }
 
-    fn window(&mut self, it: Keyed<'_, '_>, length_ms: i64, fold: &Fold) -> Step {
-        let start_ms = it.time_ms - it.time_ms.rem_euclid(length_ms);
-        let key = [start_ms.to_string().as_bytes(), b"/", it.key].concat();
+    fn window(&mut self, keyed: Keyed<'_, '_>, length_ms: i64, fold: &Fold) -> Step {
+        let start_ms = keyed.time_ms - keyed.time_ms.rem_euclid(length_ms);
+        let key = [start_ms.to_string().as_bytes(), b"/", keyed.key].concat();
         let open_due_ms = self.store.get(&key).map(|open| open.due_ms);
-        let due_ms = open_due_ms.unwrap_or(start_ms + length_ms + it.rule.lateness_ms);
+        let due_ms = open_due_ms.unwrap_or(start_ms + length_ms + keyed.rule.lateness_ms);
         self.check_open(due_ms)?;
         let state = self.get::<(serde::de::IgnoredAny, Json)>(&key).map(|(_, state)| state);
-        let state = self.folded(state, fold, it.input.event)?;
-        self.put(&key, due_ms, &(Cause::of(it.input), state))
+        let state = self.folded(state, fold, keyed.input.event)?;
+        self.put(&key, due_ms, &(Cause::of(keyed.input), state))
     }
 
     fn close_window(&mut self, rule: &Rule, stored_key: &[u8], length_ms: i64) {
@@ -158,8 +158,8 @@ impl Engine {
         }
     }
 
-    fn threshold(&mut self, it: Keyed<'_, '_>, fold: &Fold, when: &Expression) -> Step {
-        let Keyed { rule, input, key, .. } = it;
+    fn threshold(&mut self, keyed: Keyed<'_, '_>, fold: &Fold, when: &Expression) -> Step {
+        let Keyed { rule, input, key, .. } = keyed;
         let (was_true, state): (Option<bool>, Option<Json>) = self.get(key).unzip();
         let state = self.folded(state, fold, input.event)?;
         let is_true = match when.evaluate(input.event, &state) {
@@ -181,15 +181,15 @@ impl Engine {
 
     fn part(
         &mut self,
-        it: Keyed<'_, '_>,
+        keyed: Keyed<'_, '_>,
         name: &str,
         all: &[(String, Filter)],
         within_ms: i64,
     ) -> Step {
-        let Keyed { rule, input, key, time_ms } = it;
+        let Keyed { rule, input, key, time_ms } = keyed;
         let mut found: BTreeMap<String, (i64, Json)> = self.get(key).unwrap_or_default();
         // A state has one original for each of its parts, in their order.
-        let packed = self.store.get(key).map(|it| it.originals.into_owned()).unwrap_or_default();
+        let packed = self.store.get(key).map(|entry| entry.originals.into_owned()).unwrap_or_default();
         let mut by_part = BTreeMap::from_iter(found.keys().cloned().zip(unpack(&packed)));
         let original = originals::of_input(rule, input);
         by_part.insert(name.to_owned(), &original);
@@ -215,8 +215,8 @@ impl Engine {
     }
 
     /// Opens a deadline. An event that also `meets` one replaces it, as a heartbeat does.
-    fn open(&mut self, it: Keyed<'_, '_>, within_ms: i64, meets: bool) -> Step {
-        let Keyed { rule, input, key, time_ms } = it;
+    fn open(&mut self, keyed: Keyed<'_, '_>, within_ms: i64, meets: bool) -> Step {
+        let Keyed { rule, input, key, time_ms } = keyed;
         let deadline_ms = time_ms + within_ms;
         let due_ms = deadline_ms + rule.lateness_ms + 1;
         self.check_open(due_ms)?;
@@ -224,7 +224,7 @@ impl Engine {
             (Some(data), _) => raw(&value_of("data", data, input.event, &Json::Null)?),
             // The text, so that no number is rounded.
             (None, Some(text)) => {
-                serde_json::from_str(text).map_err(|it| format!("its data: {it}"))?
+                serde_json::from_str(text).map_err(|error| format!("its data: {error}"))?
             }
             (None, None) => raw(&data_of(input.event)?),
         };
@@ -275,10 +275,10 @@ impl Engine {
         }
     }
 
-    fn transition(&mut self, it: Keyed<'_, '_>, machine: &Machine, to: &str) -> Step {
-        let Keyed { rule, input, key, .. } = it;
+    fn transition(&mut self, keyed: Keyed<'_, '_>, machine: &Machine, to: &str) -> Step {
+        let Keyed { rule, input, key, .. } = keyed;
         let from: Option<String> = self.get(key);
-        let allowed = from.as_ref().and_then(|it| machine.next.get(it)).unwrap_or(&machine.first);
+        let allowed = from.as_ref().and_then(|state| machine.next.get(state)).unwrap_or(&machine.first);
         if !allowed.contains(to) {
             let state = json!({ "from": from, "to": to });
             self.emit(Draft::of_state(rule, (key, &state), input.event, Cause::of(input))?)?;

@@ -53,7 +53,7 @@ pub(crate) struct Engine {
     /// Names the event or timer that is being applied. The ids of its outputs follow from this, so
     /// they are the same if a restore makes the rule apply it again.
     trigger: [u64; 3],
-    /// How many outputs that has had.
+    /// How many outputs the current trigger has produced.
     output_count: u64,
 }
 
@@ -69,7 +69,7 @@ pub(crate) struct Limits {
 pub(crate) struct Progress {
     /// The greatest time of an event.
     pub(crate) event_time_ms: Option<i64>,
-    /// The rule's time: that, or later if a timer has fired while its topics were silent.
+    /// The rule's time: `event_time_ms`, or later if a timer has fired while its topics were idle.
     pub(crate) time_ms: Option<i64>,
     pub(crate) counts: Counts,
     /// How often its group was set back. Events that are read again have outputs with new ids.
@@ -157,13 +157,14 @@ impl Engine {
     }
 
     fn try_apply(&mut self, input: Input<'_, '_>, time_ms: Option<i64>) -> Result<(), Rejection> {
-        let (rule, event) = (self.rule.clone(), input.event);
+        let rule = self.rule.clone();
+        let event = input.event;
         if rule.outputs().contains(&input.topic)
             && event.attribute(Attribute::Source).as_deref() == Some(rule.source.as_bytes())
         {
             return Ok(());
         }
-        match rule.filter.as_ref().map_or(Ok(Some(true)), |it| decide("where", it, event))? {
+        match rule.filter.as_ref().map_or(Ok(Some(true)), |filter| decide("where", filter, event))? {
             Some(true) => self.step(&rule, input, time_ms),
             decided => {
                 self.progress.counts.undecided += u64::from(decided.is_none());
@@ -177,9 +178,11 @@ impl Engine {
     }
 
     fn emit(&mut self, draft: Draft) -> Result<(), String> {
-        let (id, output) = (self.next_id(), &self.rule.output);
+        let id = self.next_id();
+        let output = &self.rule.output;
         let record = draft.finish(&self.rule, output.event_type.as_ref(), id, &output.to);
-        let (bytes, bytes_max) = (size_bytes(&record), self.limits.record_bytes_max);
+        let bytes = size_bytes(&record);
+        let bytes_max = self.limits.record_bytes_max;
         if bytes > bytes_max {
             return Err(format!("its output has {bytes} bytes, and at most {bytes_max} fit"));
         }
@@ -192,7 +195,8 @@ impl Engine {
     }
 
     fn reject(&mut self, mut draft: Draft, rejection: Rejection) {
-        let (id, counts) = (self.next_id(), &mut self.progress.counts);
+        let id = self.next_id();
+        let counts = &mut self.progress.counts;
         let (topic, count, reason) = match rejection {
             Rejection::Late => (&self.rule.late_topic, &mut counts.late, "late".to_owned()),
             Rejection::Error(mut error) => {
@@ -209,7 +213,7 @@ impl Engine {
         // The origin and the reason must arrive, whatever the event's size.
         if is_too_large {
             (record.key, record.value) = (None, Some("null".into()));
-            record.headers.retain(|it| it.value.as_ref().is_some_and(|value| value.len() <= 600));
+            record.headers.retain(|header| header.value.as_ref().is_some_and(|value| value.len() <= 600));
         }
         record.key.get_or_insert_with(|| format!("{id:032x}").into());
         self.outputs.push(record);

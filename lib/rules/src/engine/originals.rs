@@ -19,7 +19,8 @@ impl Engine {
     /// Adds the originals to a rejected record. An event with its origin needs none, unless it
     /// `loses_key`. An output has them only if its key tells.
     pub(super) fn name_original(&self, record: &mut ProduceRecord, loses_key: bool) {
-        let (rule, origin) = (&self.rule, header(record, "ce_origin"));
+        let rule = &self.rule;
+        let origin = header(record, "ce_origin");
         let is_by_key = matches!(rule.by, By::Key) && rule.output.key.is_none();
         let topics = rule.from.iter().filter(|topic| match &origin {
             Some(origin) => loses_key && origin.starts_with(&name(topic, b"")),
@@ -61,7 +62,8 @@ pub(crate) fn of_state(rule: &Rule, key: &[u8], packed: &[u8]) -> Vec<Vec<u8>> {
 
 /// Joins the originals, each after its length. They take no room if all are empty.
 pub(crate) fn pack<'a>(originals: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
-    let (mut packed, mut end) = (Vec::new(), 0);
+    let mut packed = Vec::new();
+    let mut end = 0;
     for original in originals {
         let length = u32::try_from(original.len()).expect("it was in a record");
         packed.extend(length.to_be_bytes().iter().chain(original));
@@ -102,14 +104,14 @@ mod tests {
             engine.apply(Input { topic: words[0], topic_id: "5c1f", event }, Some(0));
         }
         assert_eq!(engine.last_error, None);
-        let keys = engine.erased_states(|it| it == original.as_bytes()).into_iter();
+        let keys = engine.erased_states(|candidate| candidate == original.as_bytes()).into_iter();
         keys.map(|key| String::from_utf8(key).unwrap()).collect()
     }
 
     #[test]
     fn a_state_by_key_belongs_to_that_key_in_each_topic() {
-        let (events, window) =
-            (["a x/y {}", "a z {}"], "window='1h'\nlateness='0s'\nfold='n += 1'");
+        let events = ["a x/y {}", "a z {}"];
+        let window = "window='1h'\nlateness='0s'\nfold='n += 1'";
         assert_eq!(erased("once_per='1h'", &events, "b/x/y"), ["x/y"]);
         assert_eq!(erased(window, &events, "a/x/y"), ["0/x/y"]);
         assert_eq!(erased(window, &events, "c/x/y"), [""; 0]);

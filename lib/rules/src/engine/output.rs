@@ -25,7 +25,7 @@ const OWN_HEADERS: [&str; 6] = [
 #[derive(Clone, Copy)]
 pub(crate) struct Input<'a, 'e> {
     pub(crate) topic: &'a str,
-    /// Of the topic to which it was first appended, which a restore does not change.
+    /// The id of the topic to which the event was first appended. A restore does not change it.
     pub(crate) topic_id: &'a str,
     pub(crate) event: &'a Event<'e>,
 }
@@ -56,7 +56,7 @@ impl Cause {
         let text = |bytes: &[u8]| {
             str::from_utf8(bytes).map_or_else(|_| String::from_utf8_lossy(bytes).into(), Into::into)
         };
-        let correlation = links.correlation.filter(|it| Some(*it) != links.id).map(text);
+        let correlation = links.correlation.filter(|id| Some(*id) != links.id).map(text);
         Cause(
             links.id.map_or_else(|| input.origin(), text),
             correlation,
@@ -77,7 +77,7 @@ impl Draft {
         // This lists attributes that the original lacks, and that the output may have.
         record.headers.retain(|header| header.name != "quipu_ce_null");
         // These are about the key's version in the input's topic.
-        record.headers.retain(|it| !is_condition(&it.name) && it.name != PREVIOUS_VERSION);
+        record.headers.retain(|header| !is_condition(&header.name) && header.name != PREVIOUS_VERSION);
         Draft { record, cause: Cause::of(input) }
     }
 
@@ -96,7 +96,8 @@ impl Draft {
 
     /// Shapes an event as the rule's `key` and `data` say; without `data` it is a copy.
     pub(crate) fn reshaped(rule: &Rule, input: Input<'_, '_>) -> Result<Draft, String> {
-        let (event, output) = (input.event, &rule.output);
+        let event = input.event;
+        let output = &rule.output;
         let key = own_key(rule, event, &Json::Null)?.map(Bytes::from);
         let key = key.or_else(|| event.record.key.map(Bytes::copy_from_slice));
         let mut draft = match &output.data {
@@ -154,7 +155,8 @@ impl Draft {
             Header::new(names::CAUSE, cause),
         ]);
         headers.extend(trace.map(|trace| Header::new(names::TRACE_PARENT, trace)));
-        let (topic, timestamp_ms) = (topic.to_owned(), Some(timestamp_ms));
+        let topic = topic.to_owned();
+        let timestamp_ms = Some(timestamp_ms);
         ProduceRecord { topic, partition: None, key, value, headers, timestamp_ms }
     }
 }

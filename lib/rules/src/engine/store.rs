@@ -65,7 +65,8 @@ impl Store {
     /// Has the next commit write an entry again, after a tombstone for its earlier records.
     pub(crate) fn touch(&mut self, key: &[u8]) {
         let Some(Entry { due_ms, value, originals }) = self.get(key) else { return };
-        let (value, originals) = (value.into_owned().into(), originals.into_owned().into());
+        let value = value.into_owned().into();
+        let originals = originals.into_owned().into();
         self.set(key, Some(Entry { due_ms, value, originals }));
         let at = self.find(key).expect("it was just set");
         self.slots[at as usize].needs_tombstone = true;
@@ -73,7 +74,7 @@ impl Store {
 
     /// Sets or removes an entry, as a change to commit.
     pub(crate) fn set(&mut self, key: &[u8], entry: Option<Entry<'_>>) {
-        let originals = entry.as_ref().map(|it| &*it.originals).filter(|it| !it.is_empty());
+        let originals = entry.as_ref().map(|entry| &*entry.originals).filter(|packed| !packed.is_empty());
         let is_of_others = originals.is_some_and(|originals| {
             let old = self.find(key).map(|at| self.slots[at as usize].entry());
             old.is_some_and(|old| old.is_none_or(|old| old.originals != originals))
@@ -137,7 +138,7 @@ impl Store {
     fn write(&mut self, key: &[u8], entry: Option<Entry<'_>>) -> (u32, usize) {
         let at = self.find(key).unwrap_or_else(|| self.insert(key));
         let slot = &mut self.slots[at as usize];
-        let (due_ms, value) = entry.as_ref().map_or((NEVER, &[][..]), |it| (it.due_ms, &it.value));
+        let (due_ms, value) = entry.as_ref().map_or((NEVER, &[][..]), |entry| (entry.due_ms, &entry.value));
         if due_ms != slot.due_ms {
             self.timers.remove(&(slot.due_ms, at));
             self.timers.extend((due_ms != NEVER).then_some((due_ms, at)));
@@ -146,7 +147,7 @@ impl Store {
         self.removed_count -= usize::from(slot.is_removed);
         (slot.due_ms, slot.is_removed) = (due_ms, entry.is_none());
         slot.value_bytes = value.len().try_into().expect("it fits into a record");
-        let originals = entry.as_ref().map_or(&[][..], |it| &it.originals);
+        let originals = entry.as_ref().map_or(&[][..], |entry| &entry.originals);
         let old = std::mem::replace(&mut slot.bytes, [key, value, originals].concat().into());
         (at, old.len())
     }
@@ -156,7 +157,7 @@ impl Store {
         let key_bytes = key.len().try_into().expect("it was in a record");
         let slot = Slot { key_bytes, due_ms: NEVER, is_removed: true, ..Slot::default() };
         let at = self.slots.insert(slot).try_into().expect("the memory ends before the numbers");
-        self.by_key.insert_unique(xxh3_64(key), at, |it| xxh3_64(self.slots[*it as usize].key()));
+        self.by_key.insert_unique(xxh3_64(key), at, |other| xxh3_64(self.slots[*other as usize].key()));
         self.removed_count += 1;
         at
     }
@@ -166,7 +167,7 @@ impl Store {
         let slot = &mut self.slots[at as usize];
         (slot.is_changed, slot.needs_tombstone) = (false, false);
         if slot.is_removed
-            && let Ok(indexed) = self.by_key.find_entry(xxh3_64(slot.key()), |it| *it == at)
+            && let Ok(indexed) = self.by_key.find_entry(xxh3_64(slot.key()), |other| *other == at)
         {
             indexed.remove();
             self.slots.remove(at as usize);
@@ -183,7 +184,8 @@ impl Slot {
     fn entry(&self) -> Option<Entry<'_>> {
         let rest = &self.bytes[self.key_bytes as usize..];
         let (value, originals) = rest.split_at(self.value_bytes as usize);
-        let (value, originals) = (value.into(), originals.into());
+        let value = value.into();
+        let originals = originals.into();
         (!self.is_removed).then_some(Entry { due_ms: self.due_ms, value, originals })
     }
 }
@@ -199,7 +201,8 @@ mod tests {
         let mut store = Store::default();
         let mut commit = |originals: &[&'static [u8]], touches| {
             for originals in originals {
-                let (value, originals) = (Vec::new().into(), (*originals).into());
+                let value = Vec::new().into();
+                let originals = (*originals).into();
                 store.set(b"k", Some(Entry { due_ms: NEVER, value, originals }));
             }
             if touches {
@@ -217,17 +220,19 @@ mod tests {
 
     #[test]
     fn it_and_its_committed_changes_agree_with_a_map() {
-        let (mut store, mut model, mut committed) =
-            (Store::default(), BTreeMap::new(), BTreeMap::new());
+        let mut store = Store::default();
+        let mut model = BTreeMap::new();
+        let mut committed = BTreeMap::new();
         for step in 0..20_000_u64 {
             let [key, action, due, bytes, ..] = xxh3_64(&step.to_be_bytes()).to_be_bytes();
-            let (key, value) = (vec![key; usize::from(key % 3)], vec![1; usize::from(bytes % 4)]);
+            let key = vec![key; usize::from(key % 3)];
+            let value = vec![1; usize::from(bytes % 4)];
             let due_ms = if due < 64 { NEVER } else { due.into() };
             match action {
                 0..8 => {
                     store.take_changes(|key, entry, _| match entry {
-                        Some(it) => {
-                            drop(committed.insert(key.into(), (it.due_ms, it.value.into())))
+                        Some(entry) => {
+                            drop(committed.insert(key.into(), (entry.due_ms, entry.value.into())))
                         }
                         None => drop(committed.remove(key)),
                     });
@@ -243,10 +248,10 @@ mod tests {
                     model.insert(key.clone(), (due_ms, value));
                 }
             }
-            let found = store.get(&key).map(|it| (it.due_ms, it.value.into_owned()));
+            let found = store.get(&key).map(|entry| (entry.due_ms, entry.value.into_owned()));
             assert_eq!((found.as_ref(), store.len()), (model.get(&key), model.len()));
-            let next_ms = model.values().map(|it| it.0).min().filter(|it| *it != NEVER);
-            assert_eq!(store.next_timer().map(|it| it.0), next_ms);
+            let next_ms = model.values().map(|(ms, _)| *ms).min().filter(|ms| *ms != NEVER);
+            assert_eq!(store.next_timer().map(|(ms, _)| ms), next_ms);
         }
     }
 }

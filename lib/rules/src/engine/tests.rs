@@ -17,8 +17,9 @@ fn play(rule: &str, events: &[&str]) -> Vec<String> {
     let rules = Rules::parse(&format!("name='t'\n[rules.r]\nfrom='in'\nto='out'\n{rule}")).unwrap();
     let limits = Limits { record_bytes_max: 1_000, needs_key: false };
     let new = |progress| Engine::new(rules.rules[0].clone(), progress, limits, 0);
-    let (mut engine, mut stored, mut outputs) =
-        (new(Progress::default()), BTreeMap::new(), Vec::new());
+    let mut engine = new(Progress::default());
+    let mut stored = BTreeMap::new();
+    let mut outputs = Vec::new();
     for (offset, event) in (0..).zip(events) {
         let words = Vec::from_iter(event.splitn(4, ' '));
         let event = NewEvent::new("/test", words[0]).id(format!("#{offset}"));
@@ -26,7 +27,8 @@ fn play(rule: &str, events: &[&str]) -> Vec<String> {
             event.subject(words[1].to_owned()).json(words.get(3).unwrap_or(&"{}").to_string());
         let ProduceRecord { topic, key, value, headers, .. } = event.to("in");
         let timestamp_ms = words[2].parse::<i64>().unwrap() * 1_000;
-        let (partition, leader_epoch) = (0, 0);
+        let partition = 0;
+        let leader_epoch = 0;
         let record = ConsumedRecord {
             topic,
             partition,
@@ -45,7 +47,7 @@ fn play(rule: &str, events: &[&str]) -> Vec<String> {
 
         outputs.append(&mut engine.outputs);
         engine.store.take_changes(|key, entry, _| {
-            stored.insert(key.to_vec(), entry.map(|it| (it.due_ms, it.value.into_owned().into())));
+            stored.insert(key.to_vec(), entry.map(|entry| (entry.due_ms, entry.value.into_owned().into())));
         });
         engine = new(engine.progress);
         for (key, entry) in stored.clone() {
@@ -62,7 +64,7 @@ fn play(rule: &str, events: &[&str]) -> Vec<String> {
     while engine.fire_next(i64::MAX - 1) {}
     outputs.append(&mut engine.outputs);
     let line = |output: ProduceRecord| {
-        let header = |name| output.headers.iter().find(|it| it.name == name)?.value.clone();
+        let header = |name| output.headers.iter().find(|header| header.name == name)?.value.clone();
         let [key, cause, data] = [
             output.key.clone(),
             header("ce_causationid"),
@@ -189,7 +191,7 @@ fn the_id_of_an_output_follows_from_its_record_and_not_from_those_before() {
             engine.apply(Input { topic: "in", topic_id, event: &Event::new(0, record) }, None);
         }
         let headers = engine.outputs.pop().unwrap().headers;
-        headers.into_iter().find(|it| it.name == quipu_batch::names::ID).unwrap().value
+        headers.into_iter().find(|header| header.name == quipu_batch::names::ID).unwrap().value
     };
     let id = last_id(0, &[("old", 7)]);
     assert_eq!(last_id(0, &[("old", 6), ("old", 7)]), id);

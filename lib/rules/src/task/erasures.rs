@@ -21,7 +21,7 @@ use crate::error::RunError;
 use crate::inputs::Inputs;
 use crate::rule::By;
 
-/// How often a task with a state asks while nothing happens.
+/// How often an idle task with a state asks for erasures.
 const IDLE_EVERY: Duration = Duration::from_secs(1);
 /// Limits the states that a task erases after one answer. Further ones keep their tombstones.
 const ERASURES_MAX: usize = 16;
@@ -54,9 +54,10 @@ impl Task<'_> {
         self.remove_erased(&erased, Some(BTreeSet::from_iter(committed)), inputs).await
     }
 
-    /// `None` if the rule has no state, or the node can't tell.
+    /// Returns new erasures; `None` if the rule has no state, or the node can't list them.
     pub(super) async fn list_erasures(&mut self) -> Result<Option<Erased>, RunError> {
-        let (rule, state) = (self.engine.rule.clone(), self.context.rules.state_topic());
+        let rule = self.engine.rule.clone();
+        let state = self.context.rules.state_topic();
         if !rule.has_state() {
             return Ok(None);
         }
@@ -86,11 +87,11 @@ impl Task<'_> {
         } else if self.erasure_id.is_some() && erased.key_count() > 0 {
             let topic = self.context.rules.state_topic();
             let is_unreached =
-                |it: &[u8]| erased.has_original(it) && !erased.has_copies(&topic, it);
-            let (unreached, mut late) =
-                (BTreeSet::from_iter(self.engine.erased_states(is_unreached)), Vec::new());
+                |original: &[u8]| erased.has_original(original) && !erased.has_copies(&topic, original);
+            let unreached = BTreeSet::from_iter(self.engine.erased_states(is_unreached));
+            let mut late = Vec::new();
             for key in self.engine.erased_states(|original| erased.has_original(original)) {
-                let is_late = overtaking.as_ref().is_none_or(|it| it.contains(&xxh3_64(&key)));
+                let is_late = overtaking.as_ref().is_none_or(|hashes| hashes.contains(&xxh3_64(&key)));
                 if is_late || unreached.contains(&key) || !self.engine.store.forget(&key) {
                     self.engine.store.set(&key, None);
                     self.collect(inputs).await?;
@@ -109,7 +110,8 @@ impl Task<'_> {
             // BEFORE the erasures, which no checkpoint fences: another runner may have the task.
             Box::pin(self.write(inputs)).await?;
         }
-        let (admin, topic) = (self.context.client.admin(), self.context.rules.state_topic());
+        let admin = self.context.client.admin();
+        let topic = self.context.rules.state_topic();
         for key in keys.iter().take(ERASURES_MAX) {
             let erased = Box::pin(admin.erase(&topic, state_key(&self.key, key), false)).await;
             match erased.map_err(RunError::from) {
@@ -127,7 +129,7 @@ impl Task<'_> {
     /// Call it when the engine has applied this event, and still has its outputs.
     pub(super) fn note_rejection(&mut self, topic: &str, event: &Event<'_>) {
         let Some(key) = event.record.key else { return };
-        for copy in self.engine.outputs.iter().filter(|it| is_rejection(it)) {
+        for copy in self.engine.outputs.iter().filter(|output| is_rejection(output)) {
             self.rejected.entry(copy.topic.clone()).or_default().push(Original {
                 partition: TopicPartition::new(topic, event.partition),
                 offset: event.record.offset,

@@ -53,11 +53,12 @@ pub(crate) struct Task<'a> {
     slot: u32,
     fence: Versioned,
     engine: Engine,
-    /// What the rule's group has.
+    /// The offsets that the rule's group has committed.
     committed: Vec<GroupOffset>,
     committed_at: Instant,
-    /// As in its checkpoint, and when the task has last asked for erasures.
+    /// The last erasure that the state has followed, as in [`Checkpoint::erasure_id`].
     erasure_id: Option<u64>,
+    /// When the task last asked for erasures.
     erasures_at: Instant,
     /// The hashes of the keys whose states it has committed since it has last asked for erasures.
     recently_committed: Vec<u64>,
@@ -90,7 +91,9 @@ impl Task<'_> {
         let upstream = if rule.is_merged() { context.rules.upstream(rule) } else { Vec::new() };
         // When the last event was fetched, when it was appended if that is known, and when the task
         // was last at the end of its partitions.
-        let (mut fetched_ms, mut appended_ms, mut ended_ms) = (context.now_ms(), None, i64::MIN);
+        let mut fetched_ms = context.now_ms();
+        let mut appended_ms = None;
+        let mut ended_ms = i64::MIN;
         loop {
             let began_ms = context.now_ms();
             for other in &upstream {
@@ -145,25 +148,28 @@ impl Task<'_> {
         suspect_count: &'a mut usize,
     ) -> Result<(Task<'a>, Inputs), RunError> {
         let Context { client, rules, topics, .. } = context;
-        let (topic, key) = (rules.tasks_topic(), task_key(rule, number));
+        let topic = rules.tasks_topic();
+        let key = task_key(rule, number);
         let own = &topics.get(&topic).lineage;
-        let first_id = own.ancestors.last().map_or(&own.topic_id, |it| &it.topic_id);
+        let first_id = own.ancestors.last().map_or(&own.topic_id, |ancestor| &ancestor.topic_id);
         let id_seed = xxh3_64(format!("{first_id}/{key}").as_bytes());
         let (mut fence, checkpoint) = Versioned::read(client, topic, key.clone()).await?;
         let mut checkpoint: Checkpoint = checkpoint.unwrap_or_default();
         fence.write(client, &checkpoint, AtomicAppend::new()).await?;
 
         let mut partitions = topics.inputs(rule);
-        partitions.retain(|it| !rule.is_partitioned() || it.partition == number);
+        partitions.retain(|input| !rule.is_partitioned() || input.partition == number);
         let mut committed = group_offsets(context, rule, &partitions).await?;
         // AFTER the offsets were read, which apply to whichever topic has the name.
         Box::pin(topics.check_inputs(client, rule)).await?;
-        let (mut starts, mut ahead, mut is_restored) = (Vec::new(), Vec::new(), false);
-        let lineages = Vec::from_iter(rule.from.iter().map(|it| &topics.get(it).lineage));
+        let mut starts = Vec::new();
+        let mut ahead = Vec::new();
+        let mut is_restored = false;
+        let lineages = Vec::from_iter(rule.from.iter().map(|topic| &topics.get(topic).lineage));
         for TopicPartition { topic, partition } in partitions {
             let lineage = &topics.get(&topic).lineage;
             let group_offset = offset_in(&committed, &topic, partition);
-            let is_own = |it: &u64| !checkpoint.is_of_deleted(&lineages, lineage, (partition, *it));
+            let is_own = |offset: &u64| !checkpoint.is_of_deleted(&lineages, lineage, (partition, *offset));
             let offset = match checkpoint.resume(lineage, partition, group_offset.filter(is_own)) {
                 Resume::Start => {
                     let start = client.list_offsets(&topic, partition, context.start(rule)).await?;
@@ -196,11 +202,11 @@ impl Task<'_> {
         }
         if !ahead.is_empty() {
             // A transaction can't move a group back.
-            committed.retain(|it| offset_in(&ahead, &it.topic, it.partition).is_none());
+            committed.retain(|stored| offset_in(&ahead, &stored.topic, stored.partition).is_none());
             Box::pin(client.groups().reset(&rule.group, ahead)).await?;
         }
         let engine = Engine::new(rule.clone(), checkpoint.progress, topics.limits(rule), id_seed);
-        let counts = rule.outputs().into_iter().map(|it| topics.get(it).partition_count as usize);
+        let counts = rule.outputs().into_iter().map(|topic| topics.get(topic).partition_count as usize);
         let mut task = Task {
             context,
             key,
@@ -221,7 +227,8 @@ impl Task<'_> {
         let erased = Box::pin(task.list_erasures()).await?;
         if checkpoint.keys > 0 {
             task.restore().await?;
-            let (found, had) = (task.engine.store.len(), checkpoint.keys);
+            let found = task.engine.store.len();
+            let had = checkpoint.keys;
             if found != had && erased.as_ref().is_none_or(|erased| erased.is_empty()) {
                 context.warn(rule, &format!("its topic has the state of {found} keys, not {had}"));
             }
@@ -238,9 +245,11 @@ impl Task<'_> {
     }
 
     async fn restore(&mut self) -> Result<(), RunError> {
-        let (client, topic) = (&self.context.client, self.context.rules.state_topic());
+        let client = &self.context.client;
+        let topic = self.context.rules.state_topic();
         let ends = client.list_offsets(&topic, self.slot, Position::Latest).await?;
-        let (mut offset, prefix) = (ends.log_start_offset, format!("{}/", self.key));
+        let mut offset = ends.log_start_offset;
+        let prefix = format!("{}/", self.key);
         let options = FetchOptions { min_bytes: 1, max_wait: IDLE_WAIT, ..FetchOptions::default() };
         let is_by_value = !matches!(self.engine.rule.by, By::Key);
         while offset < ends.high_watermark {
@@ -250,13 +259,13 @@ impl Task<'_> {
                 let key = record.key.as_deref().and_then(|key| key.strip_prefix(prefix.as_bytes()));
                 let Some(key) = key else { continue };
                 let due_ms =
-                    record.header(DUE).and_then(|it| str::from_utf8(it).ok()?.parse().ok());
+                    record.header(DUE).and_then(|bytes| str::from_utf8(bytes).ok()?.parse().ok());
                 let due_ms = due_ms.unwrap_or(NEVER);
-                let headers = record.headers.iter().filter(|it| is_by_value && it.name == COPY_OF);
-                let originals = headers.map(|it| it.value.as_deref().unwrap_or_default());
+                let headers = record.headers.iter().filter(|header| is_by_value && header.name == COPY_OF);
+                let originals = headers.map(|header| header.value.as_deref().unwrap_or_default());
                 let originals = originals::pack(originals).into();
                 let entry =
-                    record.value.as_deref().map(|it| Entry { due_ms, value: it.into(), originals });
+                    record.value.as_deref().map(|value| Entry { due_ms, value: value.into(), originals });
                 self.engine.store.restore(key, entry);
             }
             offset = fetched.next_offset;
@@ -268,7 +277,8 @@ impl Task<'_> {
         while let Some((at, topic, next)) = inputs.peek() {
             self.engine.advance(next.times().reached_ms);
             if !self.engine.fire_next(i64::MIN) {
-                let (event, lineage) = (&next.event(), &self.context.topics.get(topic).lineage);
+                let event = &next.event();
+                let lineage = &self.context.topics.get(topic).lineage;
                 let topic_id = lineage.first_topic_id(event.partition, event.record.offset);
                 self.engine.apply(Input { topic, topic_id, event }, next.times().own_ms);
                 self.note_rejection(topic, event);
@@ -284,15 +294,16 @@ impl Task<'_> {
         let Context { client, topics, .. } = self.context;
         let mut emitted = std::mem::take(&mut self.engine.outputs);
         for mut record in emitted.drain(..) {
-            let (topic, now_ms) = (topics.get(&record.topic), self.context.now_ms());
+            let topic = topics.get(&record.topic);
+            let now_ms = self.context.now_ms();
             if let Some(refusal) = record.timestamp_ms.and_then(|ms| topic.refusal_of(ms, now_ms)) {
                 self.engine.divert(&mut record, refusal);
             }
             if self.is_wide {
                 // A topic with unique ids places a record without a key by its id.
-                let id = record.headers.iter().find(|it| it.name == names::ID);
+                let id = record.headers.iter().find(|header| header.name == names::ID);
                 let by = record.key.as_ref().or(id.and_then(|id| id.value.as_ref()));
-                let partition = client.partition_of_key(&record.topic, by.map_or(&[], |it| it));
+                let partition = client.partition_of_key(&record.topic, by.map_or(&[], |bytes| bytes));
                 self.outputs.partitions.insert((record.topic.clone(), Box::pin(partition).await?));
             }
             self.outputs.bytes += size_bytes(&record);
@@ -322,7 +333,7 @@ impl Task<'_> {
     /// The positions that the rule's group does not have yet.
     fn moved(&self, inputs: &Inputs) -> Vec<GroupOffset> {
         let mut moved = inputs.positions();
-        moved.retain(|it| offset_in(&self.committed, &it.topic, it.partition) != Some(it.offset));
+        moved.retain(|position| offset_in(&self.committed, &position.topic, position.partition) != Some(position.offset));
         moved
     }
 
@@ -331,15 +342,17 @@ impl Task<'_> {
     }
 
     async fn write(&mut self, inputs: &Inputs) -> Result<(), RunError> {
-        let (rule, positions, moved) =
-            (self.engine.rule.clone(), inputs.positions(), self.moved(inputs));
+        let rule = self.engine.rule.clone();
+        let positions = inputs.positions();
+        let moved = self.moved(inputs);
         #[cfg(quipu_zoo)]
         if is_planted("rule-outputs-first") {
             let outputs = std::mem::take(&mut self.outputs).records;
             // An append of nothing is refused.
             drop(self.context.client.append_atomic(with(outputs, AtomicAppend::new())).await);
         }
-        let (topic, mut changes) = (self.context.rules.state_topic(), Vec::new());
+        let topic = self.context.rules.state_topic();
+        let mut changes = Vec::new();
         self.engine.store.take_changes(|key, entry, needs_tombstone| {
             #[cfg(quipu_zoo)]
             if entry.is_none() && is_planted("rule-state-stays") {
@@ -356,7 +369,7 @@ impl Task<'_> {
             };
             changes.extend(needs_tombstone.then(|| tombstone.clone()));
             let due_ms = entry.as_ref().map(|entry| entry.due_ms).filter(|due_ms| *due_ms != NEVER);
-            let mut headers = Vec::from_iter(due_ms.map(|it| Header::new(DUE, it.to_string())));
+            let mut headers = Vec::from_iter(due_ms.map(|ms| Header::new(DUE, ms.to_string())));
             // A tombstone has the key too.
             let packed = entry.as_ref().map_or(&[][..], |entry| &entry.originals);
             let originals = originals::of_state(&rule, key, packed).into_iter();
@@ -423,8 +436,9 @@ impl Task<'_> {
             erasure_id: self.erasure_id,
             ..Checkpoint::default()
         };
-        for it in positions {
-            checkpoint.set_offset(&topics.get(&it.topic).lineage, it.partition, it.offset);
+        for position in positions {
+            let lineage = &topics.get(&position.topic).lineage;
+            checkpoint.set_offset(lineage, position.partition, position.offset);
         }
         self.fence.write(client, &checkpoint, rest).await
     }

@@ -70,7 +70,7 @@ impl<'a> ErasureWatch<'a> {
         Ok(())
     }
 
-    /// Deliveries go on while the cluster can't tell.
+    /// Fetches new erasures. Deliveries continue if the cluster can't list them.
     async fn ask(&self) {
         let Self { context, rule, .. } = self;
         let letters = format!("{}{}", rule.group, DeadLetters::TOPIC_SUFFIX);

@@ -29,9 +29,9 @@ use crate::runner::{Context, RESTART_PAUSE};
 /// that may be the event's own counts only once, so that such events use up their attempts.
 const FAILURES_TO_OPEN: usize = 5;
 const FAILED_REMEMBERED_MAX: usize = 100_000;
-/// An event that has failed leaves the test of an open circuit to the others for this long.
+/// An event that has failed waits this much longer, so that other events test an open circuit.
 const TEST_PRECEDENCE: Duration = Duration::from_millis(1_500);
-/// While it is open, one call tests the service after each pause, which doubles.
+/// While the circuit is open, one call tests the service after each pause, which doubles.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(3_600);
@@ -43,7 +43,7 @@ const ANSWER_BYTES_MAX: usize = 200;
 
 pub(crate) struct Caller {
     http: reqwest::Client,
-    /// Each signs every call.
+    /// Every call is signed with each of these keys.
     keys: Vec<hmac::Key>,
     gate: Mutex<Gate>,
     attempts: Mutex<Attempts>,
@@ -59,7 +59,7 @@ struct Gate {
     next_call: Instant,
     /// The events whose last call has failed.
     failed: BTreeSet<u128>,
-    /// Since the last success.
+    /// The failures since the last successful call.
     failure_count: usize,
     /// No call is made before this time.
     paused_until: Instant,
@@ -157,7 +157,8 @@ impl Caller {
         };
         let config = GroupConfig { start, ..context.group_config(&rule.group, rule.from.clone()) };
         let mut consumer = context.client.group_consumer(config)?;
-        let (report, name) = (context.options.report.clone(), rule.name.clone());
+        let report = context.options.report.clone();
+        let name = rule.name.clone();
         consumer.on_missed(move |missed| report(&format!("rule {name}: {missed}")));
         let handle =
             |record, topic_id| self.deliver(context, rule, webhook, erasures, record, topic_id);
@@ -241,9 +242,10 @@ impl Caller {
             Failure { message: text(error), status: None, retry_after: None, is_unavailable }
         };
         let mut response = request.body(body).send().await.map_err(unanswered)?;
-        let (status, mut answer) = (response.status(), Vec::new());
+        let status = response.status();
+        let mut answer = Vec::new();
         let retry_after = response.headers().get(RETRY_AFTER);
-        let retry_after = retry_after.and_then(|it| pause_of(it.to_str().ok()?, now_s));
+        let retry_after = retry_after.and_then(|value| pause_of(value.to_str().ok()?, now_s));
         // Only an answer that was read to its end leaves the connection for the next call.
         while answer.len() < ANSWER_BYTES_MAX
             && let Ok(Some(chunk)) = response.chunk().await
@@ -254,8 +256,8 @@ impl Caller {
             return Ok(());
         }
         let message = format!("status {status} {}", String::from_utf8_lossy(&answer));
-        let (message, is_unavailable) =
-            (message.trim().into(), matches!(status.as_u16(), 429 | 503));
+        let message = message.trim().into();
+        let is_unavailable = matches!(status.as_u16(), 429 | 503);
         Err(Failure { message, status: Some(status), retry_after, is_unavailable })
     }
 }
@@ -353,7 +355,7 @@ impl Failure {
 
 /// Returns the event to send; `None` if the rule does not select it.
 fn body(rule: &Rule, input: Input<'_, '_>, id: u128) -> Result<Option<String>, String> {
-    if rule.filter.as_ref().map_or(Ok(Some(true)), |it| decide("where", it, input.event))?
+    if rule.filter.as_ref().map_or(Ok(Some(true)), |filter| decide("where", filter, input.event))?
         != Some(true)
     {
         return Ok(None);
@@ -364,7 +366,7 @@ fn body(rule: &Rule, input: Input<'_, '_>, id: u128) -> Result<Option<String>, S
         draft.set("ce_time", quipu_event::rfc3339(draft.record.timestamp_ms));
     }
     let is_text = |text: &str| !text.is_empty() && !text.contains(char::is_control);
-    if let Some(key) = draft.record.key.clone().filter(|it| str::from_utf8(it).is_ok_and(is_text)) {
+    if let Some(key) = draft.record.key.clone().filter(|key| str::from_utf8(key).is_ok_and(is_text)) {
         draft.set("ce_partitionkey", key);
     }
     let output = draft.finish(rule, rule.output.event_type.as_ref(), id, "");
@@ -415,7 +417,7 @@ fn text(error: reqwest::Error) -> String {
         return "no answer in time".to_owned();
     }
     let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |it| it.source());
+    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| cause.source());
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();
     match cause.contains("UnknownIssuer") {
         true => format!("{cause}; SSL_CERT_FILE names a file with the authorities to trust"),
@@ -430,7 +432,8 @@ mod tests {
 
     fn with_webhook(test: impl FnOnce(&Webhook, Gate, Instant)) {
         let text = "name = 'w'\n[rules.a]\nfrom = 't'\nwebhook = 'http://h'\nsecret_env = 'S'";
-        let (rules, now) = (Rules::parse(text).unwrap(), Instant::now());
+        let rules = Rules::parse(text).unwrap();
+        let now = Instant::now();
         let Kind::Webhook(webhook) = &rules.rules[0].kind else { panic!("it is a webhook") };
         test(webhook, Gate::new(now), now);
     }

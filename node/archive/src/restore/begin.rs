@@ -21,7 +21,8 @@ use crate::{StepError, StepResult, refused};
 use node_runtime::env::{random_u64, random_uuid};
 use node_runtime::limits;
 
-/// Each may meet a new erasure, or the replicas of a deleted topic of the same name.
+/// An attempt to begin can fail because of a new erasure, or because a deleted topic of the same
+/// name still has replicas.
 const BEGIN_ATTEMPTS: usize = 20;
 
 type Creations = Vec<(CreateTopic, Lineage)>;
@@ -43,8 +44,8 @@ impl Restorer<'_> {
             let erasure_id_last =
                 self.add_own_erasures(&mut checked.plan, &checked.metadata).await?;
             let name = self.store_plan(asked, &mut checked).await?;
-            let (own, (topics, _)) =
-                (self.host.metadata(), self.topics_to_create(asked, &checked, &name)?);
+            let own = self.host.metadata();
+            let (topics, _) = self.topics_to_create(asked, &checked, &name)?;
             let folders =
                 checked.folders.iter().filter(|(folder, _)| **folder != own.backup_folder());
             let sources = folders.map(|(folder, url)| {
@@ -55,7 +56,7 @@ impl Restorer<'_> {
                 plan: name.clone(),
                 request: asked.identity(),
                 summary: checked.summary.encode_to_vec().into(),
-                topic: topics.first().filter(|_| !asked.request.topic.is_empty()).map(|it| it.0.id),
+                topic: topics.first().filter(|_| !asked.request.topic.is_empty()).map(|(create, _)| create.id),
             };
             let begin = RestoreCommand::Begin {
                 restore,
@@ -81,8 +82,8 @@ impl Restorer<'_> {
 
     /// Makes the source's store the cluster's own, if it has none and may write there.
     pub(super) async fn take_store(self, asked: &Asked, checked: &mut Checked) -> StepResult<()> {
-        let (own, Checked { url, summary, .. }) =
-            (self.backups.linearizable_metadata().await?, checked);
+        let own = self.backups.linearizable_metadata().await?;
+        let Checked { url, summary, .. } = checked;
         let has_store = own.settings().object_store().is_some();
         if asked.options.rehearse || is_own_store(&own, url) || (has_store && !summary.takes_over) {
             return Ok(());
@@ -113,15 +114,18 @@ impl Restorer<'_> {
         asked: &Asked,
         checked: &mut Checked,
     ) -> StepResult<String> {
-        let (Checked { source, url, plan, .. }, own) = (checked, self.host.metadata());
-        // In the source's folder, it keeps the objects from that cluster's collections.
+        let Checked { source, url, plan, .. } = checked;
+        let own = self.host.metadata();
+        // A plan in the source's folder protects its objects from that cluster's garbage
+        // collection.
         let is_writable = source.folder == own.backup_folder() || !asked.options.rehearse;
         let home = match is_own_store(&own, url) && is_writable {
             true => Some(source.clone()),
             false if self.host.archive.is_on() => Some(self.host.archive.proven().await?),
             false => None,
         };
-        let (id, folder) = (format!("{:016x}", random_u64()), home.as_ref().map(|it| it.folder));
+        let id = format!("{:016x}", random_u64());
+        let folder = home.as_ref().map(|home| home.folder);
         plan.created_ms = self.host.clock().now_ms();
         plan.is_tracked = folder == Some(own.backup_folder()) && own.backup().sequence > 0;
         if let Some(home) = home {
@@ -144,11 +148,14 @@ impl Restorer<'_> {
         Checked { plan, metadata: source, .. }: &Checked,
         plan_name: &str,
     ) -> StepResult<(Creations, Vec<String>)> {
-        let (own, mut creations, mut notes) = (self.host.metadata(), Vec::new(), Vec::new());
-        let edits = Vec::from_iter(asked.options.configs.iter().map(|it| Edit::parse(it.0, it.1)));
+        let own = self.host.metadata();
+        let mut creations = Vec::new();
+        let mut notes = Vec::new();
+        let edits = Vec::from_iter(asked.options.configs.iter().map(|(key, value)| Edit::parse(key, value)));
         let parse = |name: &str| name.parse::<TopicName>().map_err(refused);
         for topic in &plan.topics {
-            let (old_name, name) = (parse(&topic.topic)?, parse(&topic.new_name)?);
+            let old_name = parse(&topic.topic)?;
+            let name = parse(&topic.new_name)?;
             let old =
                 source.topics().get(&old_name).ok_or_else(|| refused("the plan is damaged"))?;
             let mut config = old.config.clone();

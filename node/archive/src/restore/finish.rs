@@ -39,7 +39,7 @@ impl Restorer<'_> {
         let mut checked_at = None;
         loop {
             let metadata = self.backups.linearizable_metadata().await?;
-            let Some(running) = metadata.restores().running.as_ref().filter(|it| it.plan == name)
+            let Some(running) = metadata.restores().running.as_ref().filter(|restore| restore.plan == name)
             else {
                 return Ok(());
             };
@@ -68,7 +68,8 @@ impl Restorer<'_> {
         summary: &mut RestoreProgress,
         checked_at: &mut Option<Instant>,
     ) -> StepResult<()> {
-        let (plan, topics) = (self.load_plan(name).await?, metadata.hidden_topics());
+        let plan = self.load_plan(name).await?;
+        let topics = metadata.hidden_topics();
         let survey = self.survey(topics.values()).await;
         if survey.has_suspects && checked_at.is_none_or(|at| at.elapsed() > limits::RESTORE_RECHECK)
         {
@@ -81,7 +82,7 @@ impl Restorer<'_> {
         }
         let waiting = topics.iter().flat_map(|(name, topic)| {
             let erasures =
-                metadata.open_erasures().filter(|(_, it)| it.request.topic_id == topic.id);
+                metadata.open_erasures().filter(|(_, erasure)| erasure.request.topic_id == topic.id);
             let erasure_id = erasures.last().map_or(0, |(id, _)| id);
             let marks = topic.partitions.iter().map(|group| survey.marks.get(&group.0));
             marks.enumerate().filter_map(move |(number, mark)| {
@@ -111,13 +112,13 @@ impl Restorer<'_> {
                 Vec::<ClusterId>::from_iter(older.backup().predecessors().chain([source]));
         }
         let erased =
-            plan.topics.iter().filter(|it| it.erasures.len() + it.erasures_by_name.len() > 0);
+            plan.topics.iter().filter(|topic| topic.erasures.len() + topic.erasures_by_name.len() > 0);
         let finish = RestoreCommand::Finish {
             plan: name.to_owned(),
             summary: RestoreProgress { done: true, ..summary.clone() }.encode_to_vec().into(),
             ends: ends.values().cloned().collect(),
             swept: erased
-                .filter_map(|it| Some(topics.get(&it.new_name.parse::<TopicName>().ok()?)?.id))
+                .filter_map(|topic| Some(topics.get(&topic.new_name.parse::<TopicName>().ok()?)?.id))
                 .collect(),
             predecessors,
             time_ms: self.host.clock().now_ms(),
@@ -135,7 +136,7 @@ impl Restorer<'_> {
         let groups =
             Vec::from_iter(topics.flat_map(|topic| &topic.partitions).map(|group| group.0));
         let mut survey = Survey { marks: BTreeMap::new(), has_suspects: false };
-        // No group would stand for all.
+        // An empty list would ask for all groups.
         if !groups.is_empty() {
             for (_, answer) in
                 self.backups.ask_all(Step::Mark(MarkGroups { groups }), MARK_TIMEOUT).await
@@ -155,7 +156,7 @@ impl Restorer<'_> {
         ends: &Ends,
         summary: &mut RestoreProgress,
     ) -> StepResult<()> {
-        // Those of a deleted topic of the same name may still be there.
+        // The coordinators may still have the offsets of a deleted topic of the same name.
         let topics = Vec::from_iter(ends.keys().map(ToString::to_string));
         for coordinator in
             (GroupId::COORDINATOR_FIRST.0..).take(metadata.coordinator_count() as usize)
@@ -166,14 +167,14 @@ impl Restorer<'_> {
         let commits = Vec::from_iter(commits_of(plan));
         summary.notes.extend(self.commit_all(commits, ends, GroupCommand::Restore).await?);
         let keys =
-            plan.idempotency_keys.iter().flat_map(|it| match GroupCommand::decode(it.clone()) {
+            plan.idempotency_keys.iter().flat_map(|encoded| match GroupCommand::decode(encoded.clone()) {
                 Ok(GroupCommand::Transactions { commands, .. }) => commands,
                 _ => Vec::new(),
             });
-        let keys = keys.map(|it| async move {
+        let keys = keys.map(|command| async move {
             self.backups
                 .coordinators
-                .coordinate(it, Instant::now() + limits::CALL_WITHIN)
+                .coordinate(command, Instant::now() + limits::CALL_WITHIN)
                 .await
                 .map(drop)
         });
@@ -198,8 +199,8 @@ impl Restorer<'_> {
                 offset.offset = offset.offset.min(end.copied().unwrap_or(0));
             }
             commit.time = EntryTime::from_ms(self.host.clock().now_ms());
-            let (group, coordinator) =
-                (commit.group.clone(), self.backups.coordinators.coordinator_of(&commit.group));
+            let group = commit.group.clone();
+            let coordinator = self.backups.coordinators.coordinator_of(&commit.group);
             let coordinator = coordinator.ok_or_else(|| failed("no coordinator"))?;
             match self
                 .backups
@@ -222,7 +223,8 @@ impl Restorer<'_> {
         let (GroupCommand::Commit(commit) | GroupCommand::Restore(commit)) = &command else {
             return Err(refused("it is no commit"));
         };
-        let (group, deadline) = (commit.group.clone(), Instant::now() + limits::CALL_WITHIN);
+        let group = commit.group.clone();
+        let deadline = Instant::now() + limits::CALL_WITHIN;
         match self
             .backups
             .coordinators
@@ -240,16 +242,16 @@ impl Restorer<'_> {
 
     /// On a coordinator's leader. Leaves a topic alone that serves.
     pub(crate) async fn forget_offsets(self, forget: ForgetTopics) -> StepResult<()> {
-        let (coordinator, deadline) =
-            (GroupId(forget.coordinator), Instant::now() + limits::CALL_WITHIN);
+        let coordinator = GroupId(forget.coordinator);
+        let deadline = Instant::now() + limits::CALL_WITHIN;
         let known = self.backups.coordinators.read_groups(coordinator, deadline, |table| {
             let groups = table.group_names().filter_map(|group| table.offsets(group));
             std::collections::BTreeSet::from_iter(
-                groups.flat_map(|it| it.keys().map(|it| it.0.clone())),
+                groups.flat_map(|offsets| offsets.keys().map(|(topic, _)| topic.clone())),
             )
         });
-        let (known, metadata) =
-            (known.await.map_err(failed)?, self.backups.linearizable_metadata().await?);
+        let known = known.await.map_err(failed)?;
+        let metadata = self.backups.linearizable_metadata().await?;
         let replica =
             self.host.registry().replica(coordinator).ok_or_else(|| failed("it has moved"))?;
         for topic in forget.topics.iter().filter_map(|topic| topic.parse().ok()) {

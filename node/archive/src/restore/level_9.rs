@@ -29,7 +29,7 @@ impl Restorer<'_> {
         };
         let mut progress = RestoreProgress { takes_over: false, ..checked.summary.clone() };
         for (create, _) in self.topics_to_create(asked, &checked, &name)?.0 {
-            let known = self.host.metadata().topics().get(&create.name).map(|it| it.config.clone());
+            let known = self.host.metadata().topics().get(&create.name).map(|topic| topic.config.clone());
             if known.is_none_or(|known| known.restored_from() != create.config.restored_from()) {
                 self.backups.propose_expecting(MetadataCommand::CreateTopic(create)).await?;
             }
@@ -72,7 +72,7 @@ impl Restorer<'_> {
             ));
         }
         self.add_own_erasures(&mut checked.plan, &checked.metadata).await?;
-        // Older nodes would fill their replicas without them.
+        // Older nodes would ignore the erasures by name when they fill their replicas.
         checked.plan.topics.iter_mut().for_each(|topic| topic.erasures_by_name.clear());
         let name = self.store_plan(asked, &mut checked).await?;
         if asked.request.topic.is_empty() {
@@ -85,7 +85,7 @@ impl Restorer<'_> {
     async fn plan_under_way(self, asked: &Asked) -> StepResult<Option<(String, Checked)>> {
         let own = self.backups.linearizable_metadata().await?;
         let plans =
-            in_the_way(&own, &asked.request).filter_map(|(_, it)| it.config.restored_from());
+            in_the_way(&own, &asked.request).filter_map(|(_, topic)| topic.config.restored_from());
         for name in BTreeSet::from_iter(plans.map(|(plan, _)| plan)) {
             let mut plan = match self.load_plan(name).await {
                 Ok(plan) if plan.request.as_ref() == Some(&asked.request) => {

@@ -129,9 +129,9 @@ impl Restorer<'_> {
         }
         let mut progress = {
             let running = &mut *self.backups.restores.0.lock();
-            running.take_if(|it| {
-                has_ended(&it.progress.borrow())
-                    && (it.asked != asked || it.asked_at.elapsed() > limits::CALL_WITHIN)
+            running.take_if(|earlier| {
+                has_ended(&earlier.progress.borrow())
+                    && (earlier.asked != asked || earlier.asked_at.elapsed() > limits::CALL_WITHIN)
             });
             let running = running.get_or_insert_with(|| self.spawn_restore(&asked));
             if running.asked.identity() != asked.identity()
@@ -145,7 +145,7 @@ impl Restorer<'_> {
         drop(timeout(limits::RESTORE_POLL, progress.wait_for(has_ended)).await);
         let progress = progress.borrow().clone();
         if has_ended(&progress) {
-            self.backups.restores.0.lock().take_if(|it| has_ended(&it.progress.borrow()));
+            self.backups.restores.0.lock().take_if(|running| has_ended(&running.progress.borrow()));
         }
         progress
     }
@@ -171,10 +171,11 @@ impl Restorer<'_> {
         let progress = Progress::new(Ok(RestoreProgress::default()));
         let running =
             Running { asked: asked.clone(), progress: progress.clone(), asked_at: Instant::now() };
-        let (backups, asked) = (self.backups.clone(), asked.clone());
+        let backups = self.backups.clone();
+        let asked = asked.clone();
         self.host.jobs().spawn(async move {
-            let is_followed = |it: &Running| {
-                it.asked_at.elapsed() <= limits::RESTORE_ABANDONED_AFTER
+            let is_followed = |running: &Running| {
+                running.asked_at.elapsed() <= limits::RESTORE_ABANDONED_AFTER
                     || backups.host.metadata().restores().running.is_some()
             };
             let abandoned = async {
@@ -234,7 +235,7 @@ impl Restorer<'_> {
 }
 
 impl Restores {
-    /// Whether one runs on this node.
+    /// Whether a restore runs on this node.
     pub(super) fn is_busy(&self) -> bool {
         self.0.lock().as_ref().is_some_and(|running| !has_ended(&running.progress.borrow()))
     }
@@ -260,7 +261,7 @@ impl From<RestoreWithRequest> for Asked {
 }
 
 fn finished(metadata: &MetadataState, request: &Bytes) -> Option<StepResult<RestoreProgress>> {
-    let restore = metadata.restores().finished.iter().find(|it| it.request == request)?;
+    let restore = metadata.restores().finished.iter().find(|restore| restore.request == request)?;
     Some(RestoreProgress::decode(restore.summary.clone()).map_err(failed))
 }
 

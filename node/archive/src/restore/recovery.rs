@@ -17,8 +17,8 @@ use node_runtime::limits;
 impl Restorer<'_> {
     pub(super) async fn finish_recovery(self) -> StepResult<()> {
         let metadata = self.backups.linearizable_metadata().await?;
-        let (topics, survey) =
-            (metadata.hidden_topics(), self.survey(metadata.hidden_topics().values()).await);
+        let topics = metadata.hidden_topics();
+        let survey = self.survey(metadata.hidden_topics().values()).await;
         let mut groups = topics.values().flat_map(|topic| &topic.partitions);
         // A replica that can't be opened must not keep all other topics from serving.
         let is_known = |group: &GroupId| {
@@ -30,7 +30,7 @@ impl Restorer<'_> {
         let ends = survey.ends(topics.iter());
         let mut open = ends.clone();
         open.retain(|name, _| {
-            topics[name].partitions.iter().all(|it| survey.marks.contains_key(&it.0))
+            topics[name].partitions.iter().all(|group| survey.marks.contains_key(&group.0))
         });
         for coordinator in
             (GroupId::COORDINATOR_FIRST.0..).take(metadata.coordinator_count() as usize)
@@ -69,7 +69,7 @@ impl Restorer<'_> {
                 .is_recovered_from(cluster_of(&latest, folder), self.host.me());
             for key in latest.erasures.into_iter().filter(|_| is_lost) {
                 let mut topics = metadata.hidden_topics().iter();
-                let found = topics.find(|(_, it)| key.topic_id == it.salt().0.as_bytes()[..]);
+                let found = topics.find(|(_, topic)| key.topic_id == topic.salt().0.as_bytes()[..]);
                 let Some(((name, topic), digest)) = found.zip(key.digest.first_chunk()) else {
                     continue;
                 };

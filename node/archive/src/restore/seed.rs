@@ -69,7 +69,7 @@ impl Default for Seeds {
 }
 
 impl Seeds {
-    /// For another node; empty unless this one has the plan.
+    /// Encodes the plan for another node. The result is empty unless this node has the plan.
     pub(crate) fn encoded(&self, name: &str) -> Bytes {
         self.known(name).map(|plan| encode_message(&*plan)).unwrap_or_default()
     }
@@ -101,7 +101,8 @@ impl Restorer<'_> {
         let Some((name, _)) = restored.filter(|_| !replica.founders.is_empty()) else {
             return Ok(());
         };
-        let (engine, group) = (self.host.engine().clone(), replica.group);
+        let engine = self.host.engine().clone();
+        let group = replica.group;
         if run_blocking(WorkClass::Upkeep, move || manifest::get(&*engine, group)).await?.is_some()
         {
             return Ok(());
@@ -110,11 +111,12 @@ impl Restorer<'_> {
         let seeded = async {
             let plan = self.load_plan(name).await?;
             let source = self.source_of(&plan, name).await?;
-            let topic = plan.topics.iter().find(|it| it.new_name == topic.as_str());
+            let topic = plan.topics.iter().find(|planned| planned.new_name == topic.as_str());
             let partition = topic.and_then(|topic| topic.partitions.get(number as usize));
             let found = topic.zip(partition.and_then(|partition| partition.chain.as_ref()));
             let (topic, chain) = found.ok_or_else(|| failed("the plan lacks this partition"))?;
-            let (members, open) = (offline::membership(&replica.founders), BTreeSet::new());
+            let members = offline::membership(&replica.founders);
+            let open = BTreeSet::new();
             let seed = Seed {
                 host: self.host,
                 replica,
@@ -141,7 +143,7 @@ impl Restorer<'_> {
         }
     }
 
-    /// From memory, from its store, or from another node. Refused only if none of them has it.
+    /// Loads a plan from memory, its store or another node. Refused only if none of them has it.
     pub(super) async fn load_plan(self, name: &str) -> StepResult<Arc<RestorePlan>> {
         let seeds = &self.backups.seeds;
         let (folder, id) = folder_of(name)?;
@@ -176,7 +178,9 @@ impl Restorer<'_> {
 
 impl Seed<'_> {
     async fn run(mut self, plan: &RestorePlan, topic: &TopicPlan, number: u32) -> StepResult<()> {
-        let (group, chain, mut batch) = (self.replica.group, self.chain, WriteBatch::new());
+        let group = self.replica.group;
+        let chain = self.chain;
+        let mut batch = WriteBatch::new();
         keys::delete_group(&mut batch, group);
         self.host.registry().write(batch).await?;
         self.install().await?;
@@ -220,15 +224,17 @@ impl Seed<'_> {
         self.open.extend(state.open_transactions().iter().map(|open| open.transaction.clone()));
         self.term = applied.term;
         let snapshot =
-            sealed.map_or_else(|| state.checkpoint(), |it| it.snapshot(&state.checkpoint()));
-        let (group, engine, limits) =
-            (self.replica.group, self.host.engine().clone(), self.config.checkpoint_list);
+            sealed.map_or_else(|| state.checkpoint(), |sealed| sealed.snapshot(&state.checkpoint()));
+        let group = self.replica.group;
+        let engine = self.host.engine().clone();
+        let limits = self.config.checkpoint_list;
         let open = move || PartitionMachine::open(group, engine, limits);
         let (mut machine, _) = run_blocking(WorkClass::Upkeep, open).await?;
         let receiver = machine.pages().expect("a partition has pages");
         let mut page = None;
         loop {
-            let (receiver, snapshot) = (receiver.clone(), snapshot.clone());
+            let receiver = receiver.clone();
+            let snapshot = snapshot.clone();
             let staged =
                 run_blocking(WorkClass::Upkeep, move || receiver.stage(snapshot, page)).await?;
             self.host.registry().write(staged.rows).await?;
@@ -287,7 +293,8 @@ impl Seed<'_> {
                 vec![marker_batch(self.config, transaction.clone(), decision, plan.at_ms)];
             Append { time, batches }.encode()
         });
-        let (restore, mut steps) = (CleanStep::Restore { keeps_keys: plan.keeps_keys }, Vec::new());
+        let restore = CleanStep::Restore { keeps_keys: plan.keeps_keys };
+        let mut steps = Vec::new();
         let own = Vec::from_iter(topic.erasures.iter().filter(|key| number < key.partitions));
         steps.extend(erase_steps(&topic.topic_id, own.iter().map(|key| (key.id, *key)))?);
         steps.push(restore.clone());

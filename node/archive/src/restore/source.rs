@@ -21,10 +21,10 @@ use crate::{StepResult, refused};
 /// A restore whose objects are all there.
 pub(super) struct Checked {
     pub source: Backup,
-    /// Of the source's store.
+    /// The URL of the source's store.
     pub url: String,
     pub plan: RestorePlan,
-    /// As of the plan's moment.
+    /// The source's metadata at the time that the plan restores.
     pub metadata: MetadataState,
     /// The URLs of the folders that its partitions need.
     pub folders: BTreeMap<ClusterId, String>,
@@ -40,7 +40,7 @@ impl Restorer<'_> {
         let own = self.backups.linearizable_metadata().await?;
         check_free(&own, request)?;
         let url = Some(request.store.as_str())
-            .filter(|it| !it.is_empty())
+            .filter(|url| !url.is_empty())
             .or(own.settings().object_store());
         let url =
             url.ok_or_else(|| refused("this cluster has no object store; name one with --from"))?;
@@ -54,7 +54,7 @@ impl Restorer<'_> {
         let source = self.open_sources(source, &latest).await?;
         let (mut plan, folders) = source.checked_plan(request, options).await?;
         let metadata = MetadataState::decode_snapshot(plan.metadata.clone())?;
-        if let Some(name) = options.without.iter().find(|it| !has_topic(&latest, it)) {
+        if let Some(name) = options.without.iter().find(|name| !has_topic(&latest, name)) {
             return Err(refused(format!("--without {name}: the backup has no such topic")));
         }
         self.add_successors(&source, &mut plan, &metadata).await?;
@@ -62,7 +62,7 @@ impl Restorer<'_> {
         let folders =
             folders.into_iter().chain(metadata.backup().predecessors()).chain([source.folder]);
         let folders =
-            folders.map(|it| (it, urls.get(&it).copied().unwrap_or(url).to_owned())).collect();
+            folders.map(|folder| (folder, urls.get(&folder).copied().unwrap_or(url).to_owned())).collect();
         let is_shared = own.settings().object_store().is_none() || is_own_store(&own, url);
         let cluster = cluster_of(&latest, source.folder);
         let mut summary = summary_of(&plan, cluster);
@@ -113,7 +113,9 @@ impl Restorer<'_> {
         request: &RestoreRequest,
     ) -> StepResult<(Backup, Manifest)> {
         let store = self.host.archive.connect(url).await.map_err(refused)?;
-        let (topic, own, mut found) = (&request.topic, self.host.archive.folder(), Vec::new());
+        let topic = &request.topic;
+        let own = self.host.archive.folder();
+        let mut found = Vec::new();
         let is_named = !request.cluster_id.is_empty();
         let mut backups = Backup::find(&store, &request.cluster_id).await?;
         if backups.is_empty()
@@ -122,7 +124,8 @@ impl Restorer<'_> {
             return Err(refused(why));
         }
         backups.sort_by_key(|backup| backup.folder != own);
-        let (mut fault, mut since_ms) = (None, 0);
+        let mut fault = None;
+        let mut since_ms = 0;
         for backup in backups {
             let latest = match backup.latest().await {
                 Err(error) if error.is_loss() => fault.replace(error).and(None),
@@ -131,7 +134,7 @@ impl Restorer<'_> {
             if let Some(latest) = latest.as_ref().filter(|_| backup.folder == own) {
                 since_ms = latest.since_ms;
             }
-            let is_whole = |it: &Manifest| through_ms(it).is_some() && has_topic(it, topic);
+            let is_whole = |manifest: &Manifest| through_ms(manifest).is_some() && has_topic(manifest, topic);
             match latest.filter(is_whole) {
                 Some(latest) if backup.folder == own && !topic.is_empty() => {
                     return Ok((backup, latest));
@@ -189,7 +192,8 @@ impl Restorer<'_> {
         plan: &mut RestorePlan,
         metadata: &MetadataState,
     ) -> StepResult<()> {
-        let (mut open, mut seen) = (vec![source.clone()], BTreeSet::from([source.folder]));
+        let mut open = vec![source.clone()];
+        let mut seen = BTreeSet::from([source.folder]);
         while let Some(backup) = open.pop().filter(|_| seen.len() <= BACKUP_SOURCES_MAX) {
             for successor in backup.successors().await? {
                 let folder = ClusterId(Uuid::from_slice(&successor.folder).unwrap_or_default());
@@ -290,9 +294,10 @@ fn has_topic(manifest: &Manifest, topic: &str) -> bool {
         || manifest.deleted.iter().any(|deleted| deleted.topic == topic)
 }
 
-/// Each with the cluster that has numbered it.
+/// The manifest's erased keys, each with the cluster that assigned its erasure id.
 fn erasures_of(manifest: Manifest, folder: ClusterId) -> Vec<quipu_proto::peer::v1::ErasedKey> {
-    let (cluster, mut keys) = (cluster_of(&manifest, folder), manifest.erasures);
+    let cluster = cluster_of(&manifest, folder);
+    let mut keys = manifest.erasures;
     keys.iter_mut()
         .filter(|key| key.cluster_id.is_empty())
         .for_each(|key| key.cluster_id = cluster.into());

@@ -43,7 +43,8 @@ pub(super) struct Cluster {
 impl Cluster {
     /// Its first backup is complete.
     pub(super) async fn start() -> Self {
-        let (folder, cluster_id) = (tempfile::tempdir().unwrap(), ClusterId(Uuid::from_u128(7)));
+        let folder = tempfile::tempdir().unwrap();
+        let cluster_id = ClusterId(Uuid::from_u128(7));
         let url = folder.path().to_str().unwrap().to_owned();
         let mut cluster = Self {
             backup: Backup::new(Store::new(node_objects::open(&url).unwrap()), cluster_id),
@@ -92,11 +93,12 @@ impl Cluster {
 
     /// Returns the time of the deletion.
     pub(super) fn delete(&mut self, topic: &str) -> u64 {
-        let (id, group) = (self.metadata.topics()[&name(topic)].id, GroupId(self.group(topic)));
+        let id = self.metadata.topics()[&name(topic)].id;
+        let group = GroupId(self.group(topic));
         self.apply(MetadataCommand::DeleteTopic { name: name(topic), id });
         let time_ms = self.now_ms;
         self.deletions.push(Deletion { topic: topic.to_owned(), time_ms });
-        let gone = self.metadata.groups()[&group].retiring.iter().map(|it| it.id).collect();
+        let gone = self.metadata.groups()[&group].retiring.iter().map(|replica| replica.id).collect();
         self.apply(MetadataCommand::ReplicasSettled { group, gone });
         time_ms
     }
@@ -106,8 +108,8 @@ impl Cluster {
     }
 
     pub(super) fn erase(&mut self, topic: &str) {
-        let (topic_id, salt) =
-            (self.metadata.topics()[&name(topic)].id, salt_of_name(&name(topic)));
+        let topic_id = self.metadata.topics()[&name(topic)].id;
+        let salt = salt_of_name(&name(topic));
         let key = KeyDigest::of(topic_id, b"ada");
         let erase = Erase {
             topic: name(topic),
@@ -128,7 +130,8 @@ impl Cluster {
             let report = ErasureReport { node: NODE, time_ms: 1, swept_after, ids: ids.clone() };
             self.apply(MetadataCommand::ReportErasures(report));
         }
-        let (sequence, erasure_id_last) = (self.latest.sequence, self.latest.erasure_id_last);
+        let sequence = self.latest.sequence;
+        let erasure_id_last = self.latest.erasure_id_last;
         self.record(BackupChange::Round { sequence, erasure_id_last, status: Bytes::new() });
     }
 
@@ -138,7 +141,7 @@ impl Cluster {
 
     /// As the topic's leader reports a segment that it can't copy from another folder.
     pub(super) fn set_lost_with_source(&mut self, topic: &str, is_lost: bool) {
-        let group = self.latest.groups.iter_mut().find(|it| it.topic == topic).unwrap();
+        let group = self.latest.groups.iter_mut().find(|group| group.topic == topic).unwrap();
         (group.is_copying, group.lost) = (is_lost, Vec::from_iter(is_lost.then(Bytes::new)));
     }
 
@@ -184,19 +187,23 @@ impl Cluster {
                 self.upload(group, next.sequence, started_ms).await;
             }
         }
-        let (deletions, finished_ms) = (std::mem::take(&mut self.deletions), self.tick());
+        let deletions = std::mem::take(&mut self.deletions);
+        let finished_ms = self.tick();
         let ended = Ended { metadata: &self.metadata, oldest: (0, 0), deletions, finished_ms };
         end_round(&mut next, &self.latest, ended);
         self.backup.publish(&next).await.unwrap();
-        let (sequence, erasure_id_last) = (next.sequence, self.latest.erasure_id_last);
+        let sequence = next.sequence;
+        let erasure_id_last = self.latest.erasure_id_last;
         self.record(BackupChange::Round { sequence, erasure_id_last, status: Bytes::new() });
         self.latest = next.clone();
         next
     }
 
     async fn upload(&mut self, group: &mut GroupBackup, number: u64, started_ms: u64) {
-        let (log, id) = (self.logs.entry(group.group).or_default(), group.group);
-        let (chain, end) = (group.chain.get_or_insert_default(), log.len() as u64);
+        let log = self.logs.entry(group.group).or_default();
+        let id = group.group;
+        let chain = group.chain.get_or_insert_default();
+        let end = log.len() as u64;
         let mut writer = ObjectWriter::of_round(self.backup.clone(), number, started_ms, id.into());
         if self.rebased.remove(&id) {
             *chain = Chain { number, ..Chain::default() };
@@ -231,7 +238,8 @@ impl Cluster {
     }
 
     fn push(&mut self, group: u32, command: Bytes) -> RaftPosition {
-        let (time_ms, log) = (self.tick(), self.logs.entry(group).or_default());
+        let time_ms = self.tick();
+        let log = self.logs.entry(group).or_default();
         let position = RaftPosition { term: 1, index: log.len() as u64 };
         log.push(Entry { position, time_ms, command });
         position

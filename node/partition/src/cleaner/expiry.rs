@@ -20,13 +20,15 @@ impl Cleaner<'_> {
         let view = self.partition.view();
         let Some(sealed) = view.sealed.filter(|_| !view.awaits_entries) else { return Ok(()) };
         self.yield_to_transfer()?;
-        let (offsets, log_start) = (sealed.offsets.clone(), sealed.log_start);
+        let offsets = sealed.offsets.clone();
+        let log_start = sealed.log_start;
         if retention != Retention::default() || log_start > offsets.start {
             let old_ms =
                 retention.ms.map(|ms| self.partition.context.clock.now_ms().saturating_sub(ms));
             let excess = retention.bytes.map_or(0, |bytes| view.bytes_kept.saturating_sub(bytes));
             let find = move |store: &BlockStore| -> Result<_, BatchReadError> {
-                let (mut end, mut bytes) = (offsets.start, 0);
+                let mut end = offsets.start;
+                let mut bytes = 0;
                 for _ in 0..limits::BLOCKS_DROPPED_MAX {
                     if end == offsets.end {
                         return Ok((end.max(log_start), bytes));
@@ -46,7 +48,7 @@ impl Cleaner<'_> {
                 let step = CleanStep::Drop { end, dropped_bytes };
                 let generation = self.propose_clean(sealed.generation, step).await?;
                 // That entry has no records, so a waiting pass may keep its checkpoint.
-                let waiting = begun.iter_mut().filter(|it| it.generation == sealed.generation);
+                let waiting = begun.iter_mut().filter(|begun| begun.generation == sealed.generation);
                 waiting.for_each(|begun| begun.generation = generation);
             }
         }

@@ -57,7 +57,7 @@ impl<'a> Cleaner<'a> {
 
     /// Looks for the first segment that another backup has, whose store may be gone.
     pub async fn probe_foreign(self) {
-        let Some(sealed) = self.partition.view().sealed.filter(|it| it.remote.is_some()) else {
+        let Some(sealed) = self.partition.view().sealed.filter(|sealed| sealed.remote.is_some()) else {
             return;
         };
         let start = sealed.own_end(self.partition.context.archive.folder());
@@ -92,7 +92,8 @@ impl<'a> Cleaner<'a> {
 
     /// Proves the store BEFORE the read, so that one which has taken the upload in its place fails.
     pub(super) async fn read_back(self, segment: &RemoteSegment) -> Result<(), BackupError> {
-        let (archive, folder) = (&self.partition.context.archive, segment.name.cluster);
+        let archive = &self.partition.context.archive;
+        let folder = segment.name.cluster;
         let store = match folder == archive.folder() {
             true => archive.proven().await?.store,
             false => archive.store_of(folder).await?,
@@ -108,7 +109,8 @@ impl<'a> Cleaner<'a> {
     }
 
     async fn foreign_in_log(self) -> Result<Option<RemoteSegment>, CleanError> {
-        let (view, folder) = (self.partition.view(), self.partition.context.archive.folder());
+        let view = self.partition.view();
+        let folder = self.partition.context.archive.folder();
         let Some(sealed) = view.sealed.as_ref().filter(|_| view.is_remote()) else {
             return Ok(None);
         };

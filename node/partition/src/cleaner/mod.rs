@@ -82,7 +82,7 @@ impl CleanError {
 pub(super) struct CleanerState {
     /// Locked during a pass. Has the checkpoint of one that waits for a transaction to end.
     begun: tokio::sync::Mutex<Option<Box<Begun>>>,
-    /// Of the last pass, with the time for the next one.
+    /// The error of the last pass, and the earliest time for the next pass.
     failure: Mutex<Option<Box<(CleanError, Instant)>>>,
     /// Why the last job has failed that needs the store, until one has succeeded.
     store_failure: Mutex<Option<Box<str>>>,
@@ -121,7 +121,7 @@ impl Cleaner<'_> {
 
     /// Whether the last pass has failed too recently for another.
     pub fn is_pausing(self) -> bool {
-        self.partition.cleaner.failure.lock().as_ref().is_some_and(|it| Instant::now() < it.1)
+        self.partition.cleaner.failure.lock().as_deref().is_some_and(|(_, again)| Instant::now() < *again)
     }
 
     /// Takes the result of all that the cleaner does for this partition in one turn.
@@ -162,9 +162,9 @@ impl Cleaner<'_> {
             .cleaner
             .failure
             .lock()
-            .as_ref()
+            .as_deref()
             .filter(|_| self.partition.leads())
-            .map(|it| it.0.clone())
+            .map(|(error, _)| error.clone())
     }
 
     /// Returns the index of the step's entry.
@@ -197,8 +197,8 @@ impl Cleaner<'_> {
 
     /// Fails if `bytes` don't fit on this disk, or any replica's disk has reached its reserve.
     fn check_space(self, bytes: u64) -> Result<(), CleanError> {
-        let (status, liveness) =
-            (self.partition.raft.status(), &self.partition.context.linearizer.liveness);
+        let status = self.partition.raft.status();
+        let liveness = &self.partition.context.linearizer.liveness;
         let left = self.partition.shared.blocks.space_left();
         if left < bytes || liveness.disk_low(status.members.values().copied()) {
             return Err(CleanError::NoSpace);
@@ -206,7 +206,8 @@ impl Cleaner<'_> {
         Ok(())
     }
 
-    /// A transfer would begin again. A full disk is worse, because it stops all appends.
+    /// Fails during a snapshot transfer, which the cleaner would make begin again, unless a disk is
+    /// nearly full: a full disk is worse, because it stops all appends.
     fn yield_to_transfer(self) -> Result<(), CleanError> {
         let waits = self.partition.raft.purge_limit().is_some();
         if waits && !self.partition.context.linearizer.liveness.any_disk_low() {

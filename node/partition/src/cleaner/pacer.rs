@@ -44,7 +44,7 @@ impl Pacer {
         }
     }
 
-    /// Call it AFTER any other wait, which is no work.
+    /// Starts timing a step. Call it AFTER any other wait, so that waiting does not count as work.
     pub(super) fn begin_step(&mut self) {
         self.step_began = Instant::now();
     }
@@ -56,7 +56,8 @@ mod tests {
 
     /// The seconds of 1,000 steps of 10 ms, which alone read 26 MB/s.
     async fn seconds_beside(appended_bytes_per_ms: u64) -> u64 {
-        let (began, mut pacer) = (Instant::now(), Pacer::new(0));
+        let began = Instant::now();
+        let mut pacer = Pacer::new(0);
         for _ in 0..1_000 {
             pacer.begin_step();
             sleep(Duration::from_millis(10)).await;

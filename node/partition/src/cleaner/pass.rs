@@ -31,13 +31,13 @@ struct Pass {
     reader: BatchReader,
     term: u64,
     generation: u64,
-    /// An erasure or a proof may wait for it, so it does not yield to appends.
+    /// An erasure or a proof may wait for this pass, so the pass does not yield to appends.
     is_urgent: bool,
     pacer: Pacer,
     kind: PassKind,
     /// The blocks of the next segment, if they go to the object store.
     upload: Option<Upload>,
-    /// `None` if it only replaces one segment.
+    /// `None` if the pass only replaces one segment.
     local_retention: Option<Retention>,
 }
 
@@ -94,9 +94,9 @@ pub(super) async fn run(
         result.compacted_end = map.offsets.end;
         // Records that this pass does not compact stay in the log, unless an erasure needs them.
         let needed = map.offsets.end.max(sealed.offsets.end);
-        let enough = view.checkpoints.iter().find(|it| it.next_offset >= needed);
+        let enough = view.checkpoints.iter().find(|candidate| candidate.next_offset >= needed);
         checkpoint = *enough
-            .filter(|it| !is_erasing && it.next_offset < checkpoint.next_offset)
+            .filter(|candidate| !is_erasing && candidate.next_offset < checkpoint.next_offset)
             .unwrap_or(&checkpoint);
     } else if is_copy {
         let bytes = limits::CHECKPOINTS_UPLOADED_AT_ONCE
@@ -106,9 +106,9 @@ pub(super) async fn run(
         let near = view
             .checkpoints
             .iter()
-            .find(|it| it.bytes_total >= enough && it.next_offset > sealed.offsets.end);
+            .find(|candidate| candidate.bytes_total >= enough && candidate.next_offset > sealed.offsets.end);
         checkpoint =
-            *near.filter(|it| it.next_offset < checkpoint.next_offset).unwrap_or(&checkpoint);
+            *near.filter(|candidate| candidate.next_offset < checkpoint.next_offset).unwrap_or(&checkpoint);
     } else if !policy.uploads {
         partition.cleaner().check_space(view.unsealed_bytes())?;
     }
@@ -154,8 +154,8 @@ pub(super) async fn seal_again(
     };
     let start = start.max(sealed.offsets.start);
     let before = Arc::new(Sealed { offsets: start..start, ..Sealed::clone(&sealed) });
-    let (map, result) =
-        (KeyMap::new(start, 0).or(Err(CleanError::NoMemory))?, PassResult::default());
+    let map = KeyMap::new(start, 0).or(Err(CleanError::NoMemory))?;
+    let result = PassResult::default();
     let mut rewriter = Box::new(Rewriter::new(before.clone(), policy, map, result, 0));
     rewriter.end = end;
     pass.rewrite(rewriter, &before, end).await?;
@@ -173,10 +173,10 @@ async fn begin(
     let view = partition.linearizable_view(Instant::now() + limits::READ_INDEX_TIMEOUT).await?;
     let generation = view.generation();
     let erased_id = view.cleaned_erasure_id();
-    let is_valid = |it: &Begun| {
-        it.generation == generation
-            && it.erasure_id >= erased_id
-            && view.checkpoints.contains(&it.checkpoint)
+    let is_valid = |begun: &Begun| {
+        begun.generation == generation
+            && begun.erasure_id >= erased_id
+            && view.checkpoints.contains(&begun.checkpoint)
     };
     let begun = match kept.take().map(|begun| *begun).filter(is_valid) {
         Some(begun) => begun,
@@ -184,7 +184,7 @@ async fn begin(
             let index =
                 partition.cleaner().propose_clean(generation, CleanStep::Checkpoint).await?;
             let made =
-                partition.view().checkpoints.iter().copied().rfind(|it| it.position.index == index);
+                partition.view().checkpoints.iter().copied().rfind(|checkpoint| checkpoint.position.index == index);
             Begun {
                 checkpoint: made.ok_or(CleanError::Overtaken)?,
                 generation,
@@ -206,7 +206,8 @@ async fn await_backup(
     policy: &CleanPolicy,
     begun: Begun,
 ) -> Result<(), CleanError> {
-    let (archive, index) = (&partition.context.archive, begun.checkpoint.position.index);
+    let archive = &partition.context.archive;
+    let index = begun.checkpoint.position.index;
     let view = partition.view();
     let is_erasing = begun.erasure_id > view.cleaned_erasure_id();
     let is_awaited =
@@ -299,7 +300,7 @@ impl Pass {
                     // A part can end earlier than planned. The map must have no gap.
                     if offset == map.offsets.end && !map.is_full {
                         let added = map.add(batches, end);
-                        added.map_err(|it| BatchReadError::malformed(map.offsets.end, &it))?;
+                        added.map_err(|error| BatchReadError::malformed(map.offsets.end, &error))?;
                     }
                 }
                 Ok::<_, BatchReadError>(map)
@@ -330,7 +331,7 @@ impl Pass {
                     return Err(CleanError::Overtaken);
                 }
                 rewriter =
-                    self.step(rewriter, move |it, pointers| it.add_block(&block, pointers)).await?;
+                    self.step(rewriter, move |rewriter, pointers| rewriter.add_block(&block, pointers)).await?;
             }
             rewriter = self.end_segment(rewriter, &placed).await?;
         }
@@ -350,10 +351,10 @@ impl Pass {
             let add = move |rewriter: &mut Rewriter, pointers: &mut BackPointers<'_>| {
                 quipu_batch::split(batches).try_for_each(|batch| {
                     let records = batch.and_then(quipu_batch::records);
-                    let records = records.map_err(|it| BatchReadError::malformed(offset, &it))?;
+                    let records = records.map_err(|error| BatchReadError::malformed(offset, &error))?;
                     let base = records.header().base_offset;
                     let entry =
-                        entries[..entries.partition_point(|it| it.base_offset <= base)].last();
+                        entries[..entries.partition_point(|entry| entry.base_offset <= base)].last();
                     rewriter.add_batch(
                         records,
                         entry.ok_or(missing(base))?,
@@ -366,16 +367,16 @@ impl Pass {
             offset = rewriter.map.skip_superseded(run.next_offset);
             drop(permit);
             let Some(local_retention) = self.local_retention else { continue };
-            let is_full = |it: &Upload| {
-                it.bytes >= limits::REMOTE_SEGMENT_BYTES
-                    && it.offsets().is_some_and(|it| it.end >= sealed.offsets.end)
+            let is_full = |upload: &Upload| {
+                upload.bytes >= limits::REMOTE_SEGMENT_BYTES
+                    && upload.offsets().is_some_and(|offsets| offsets.end >= sealed.offsets.end)
             };
             if self.upload.as_ref().is_some_and(is_full) {
                 self.flush().await?;
             }
             self.partition.cleaner().purge_sealed(local_retention).await?;
         }
-        let result = self.step(rewriter, move |it, _| it.finish(end)).await?.result;
+        let result = self.step(rewriter, move |rewriter, _| rewriter.finish(end)).await?.result;
         self.flush().await.map(|()| result)
     }
 
@@ -390,7 +391,7 @@ impl Pass {
         if matches!(placed, Placed::Local(_)) && upload.bytes < limits::REMOTE_SEGMENT_BYTES {
             return Ok(rewriter);
         }
-        rewriter = self.step(rewriter, |it, _| it.end_block()).await?;
+        rewriter = self.step(rewriter, |rewriter, _| rewriter.end_block()).await?;
         let is_kept =
             !std::mem::take(&mut rewriter.has_changed) && matches!(placed, Placed::Remote(_));
         match &mut self.upload {

@@ -25,7 +25,7 @@ pub struct CleanPolicy {
     pub uploads: bool,
     /// The remote blocks must become local BEFORE any pass.
     pub recalls: bool,
-    /// Of the entries that the object store has too.
+    /// The retention of the log entries whose records the object store has too.
     pub local_retention: Retention,
     pub backup_interval_ms: u64,
 }

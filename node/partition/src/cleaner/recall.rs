@@ -30,7 +30,9 @@ impl Cleaner<'_> {
         let Some(sealed) = view.sealed.as_ref().filter(|_| view.is_remote()) else { return Ok(()) };
         // Only the blocks have the salts of a Merkle tree.
         let end = if sealed.frontier.is_some() { sealed.offsets.end } else { view.sealed_end() };
-        let (mut generation, mut offset, mut bytes) = (sealed.generation, sealed.offsets.start, 0);
+        let mut generation = sealed.generation;
+        let mut offset = sealed.offsets.start;
+        let mut bytes = 0;
         if end <= sealed.log_start && offset < sealed.log_start {
             offset = sealed.log_start;
             let step = CleanStep::Drop { end: offset, dropped_bytes: 0 };

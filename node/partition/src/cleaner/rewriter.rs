@@ -26,7 +26,7 @@ use node_storage::row;
 type Rewritten<T = ()> = Result<T, BatchReadError>;
 
 pub(super) struct Rewriter {
-    /// As it was when the pass began.
+    /// The state of the blocks when the pass began.
     pub(super) sealed: Arc<Sealed>,
     pub(super) map: KeyMap,
     /// Where the blocks end that were kept or built so far, and `building` with them.
@@ -65,7 +65,7 @@ impl Rewriter {
         Self {
             offset: if result.was_full { sealed.offsets.start } else { sealed.offsets.end },
             frontier: sealed.frontier.clone().or(config.has_proofs().then(Frontier::default)),
-            expired_ms: compaction.map_or(0, |it| now_ms.saturating_sub(it.delete_retention_ms)),
+            expired_ms: compaction.map_or(0, |compaction| now_ms.saturating_sub(compaction.delete_retention_ms)),
             has_pointers: config.keys_indexed,
             // Retention drops whole blocks, and is as exact as it is without them.
             block_bytes: BLOCK_PLAIN_BYTES.min(checkpoint_bytes),
@@ -106,7 +106,8 @@ impl Rewriter {
             self.count(index);
             self.offset = index.offsets.end;
             self.steps.extend(self.uploads.then(|| {
-                let (block, replaced_bytes) = (Box::new(block.clone()), index.bytes());
+                let block = Box::new(block.clone());
+                let replaced_bytes = index.bytes();
                 CleanStep::Replace { block, replaced_bytes, frontier: None }
             }));
             return Ok(());
@@ -142,15 +143,16 @@ impl Rewriter {
         let header = *records.header();
         for record in records {
             let record = record.map_err(|error| BatchReadError::malformed(self.offset, &error))?;
-            let (offset, stamp) = (record.offset, Stamp::from(entry));
+            let offset = record.offset;
+            let stamp = Stamp::from(entry);
             let facts =
                 self.verdict(&record, RecordFacts { offset, stamp, ..RecordFacts::default() });
             let Some(facts) = facts.filter(|_| (self.offset..self.end).contains(&offset)) else {
                 continue;
             };
             let is_first = self.offset <= header.base_offset;
-            let is_overfull = self.building.as_ref().is_some_and(|(it, _)| {
-                it.record_count() >= BLOCK_RECORDS_MAX || it.plain_bytes() >= 2 * WHOLE_APPEND_BYTES
+            let is_overfull = self.building.as_ref().is_some_and(|(builder, _)| {
+                builder.record_count() >= BLOCK_RECORDS_MAX || builder.plain_bytes() >= 2 * WHOLE_APPEND_BYTES
             });
             if is_overfull || (is_first && self.built_quarters() >= Some(4)) {
                 self.end_block()?;
@@ -173,7 +175,8 @@ impl Rewriter {
 
     /// The record's facts if it stays.
     fn verdict(&self, found: &OffsetRecord, mut facts: RecordFacts) -> Option<RecordFacts> {
-        let (offset, key) = (found.offset, found.record.key.as_deref());
+        let offset = found.offset;
+        let key = found.record.key.as_deref();
         let is_removed = offset < self.sealed.log_start
             || self.sealed.erased.hides_decoded(found)
             || key.is_some_and(|key| self.map.supersedes(key, offset))
@@ -255,7 +258,7 @@ impl Rewriter {
     }
 
     fn built_quarters(&self) -> Option<usize> {
-        self.building.as_ref().map(|(it, _)| self.quarters(it.plain_bytes(), it.record_count()))
+        self.building.as_ref().map(|(builder, _)| self.quarters(builder.plain_bytes(), builder.record_count()))
     }
 
     /// A size in quarters of a complete block.

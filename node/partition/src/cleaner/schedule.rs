@@ -17,7 +17,7 @@ pub(super) struct NewRecords {
     /// The records from here on wait, as in Kafka's active segment, also during a pass that runs
     /// for tombstones or an erasure.
     pub(super) closed_end: u64,
-    /// Those before it are worth a pass.
+    /// The records before `closed_end` are worth a pass.
     is_due: bool,
 }
 
@@ -87,7 +87,7 @@ impl Cleaner<'_> {
         let old_ms = self.partition.context.clock.now_ms().saturating_sub(age_ms);
         self.partition
             .reader
-            .first_entry_where(view.log_start, view.stable_offset, move |it| it.time_ms > old_ms)
+            .first_entry_where(view.log_start, view.stable_offset, move |entry| entry.time_ms > old_ms)
             .await
     }
 

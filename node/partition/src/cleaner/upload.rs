@@ -71,7 +71,7 @@ impl Cleaner<'_> {
     /// Merges the last two segments while they are small and of a similar size. So a record is
     /// uploaded again only when the size of its segment grows by half.
     pub(super) async fn merge_segments(self, retention: Retention) -> Result<(), CleanError> {
-        while let Some(sealed) = self.partition.view().sealed.filter(|it| !it.offsets.is_empty())
+        while let Some(sealed) = self.partition.view().sealed.filter(|sealed| !sealed.offsets.is_empty())
             && let Placed::Remote(last) =
                 self.partition.reader.placed_at(sealed.offsets.end - 1).await?
             && last.offsets.start > sealed.offsets.start
@@ -109,8 +109,9 @@ impl Cleaner<'_> {
             return Ok(None);
         }
         let backup = self.partition.context.archive.proven().await?;
-        let (cluster, group, is_copy) =
-            (backup.folder, self.partition.group(), origin != Origin::Pass);
+        let cluster = backup.folder;
+        let group = self.partition.group();
+        let is_copy = origin != Origin::Pass;
         let name = SegmentName { cluster, group, generation, random: random_u64() };
         let Some((segment, parts)) = RemoteSegment::build(name, &blocks) else { return Ok(None) };
         drop(blocks);

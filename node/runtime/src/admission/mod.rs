@@ -1,5 +1,5 @@
 //! Admission control: holds bulk work back as far as the topics' latency targets need. The model is
-//! in docs/operating/latency.md.
+//! in docs/models.md.
 //!
 //! Every large or background job takes a [`Permit`] from its [`Flow`] for each step. Ten times a
 //! second a node learns what work costs (`costs`), compares latencies with their targets

@@ -1,4 +1,4 @@
-//! The constants of admission control; docs/operating/latency.md explains the model. A share is
+//! The constants of admission control; docs/models.md explains the model. A share is
 //! seconds of estimated work in a second.
 
 use std::time::Duration;
