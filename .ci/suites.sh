@@ -6,10 +6,10 @@
 # its name runs it. The order is by what a failure would cost: the first suites get the time.
 readonly SUITES=(
   "power-cuts       100  ^node/storage/"
-  "plans            280  ^(node/(raft|liveness|partition|cluster|coordinator|lifecycle|archive|replica|service)|lib/rules|jepsen-style-tests)/"
+  "plans            280  ^(node|lib/rules|jepsen-style-tests)/"
   "upgrade-0.3     full  -"
   "upgrade-6e76ded6 full  -"
-  "upgrade-acting   150  ^(node/(core|storage|partition|cluster|coordinator|replica)|cluster/src/upgrade)/"
+  "upgrade-acting   150  ^(node/(core|storage|partition|cluster|replica)|cluster/src/upgrade)/"
   "s3               130  ^(node/objects/|(node|scripts)/.*(archive|backup|cleaner))"
   "s3-faults        220  ^(node/objects/|(node|scripts)/.*(archive|backup|cleaner))"
   "kafka-clients    540  ^((node/kafka|scripts/clients|examples)/|node/service/src/append)"

@@ -2,7 +2,7 @@
 //! `quipud`.
 //!
 //! An append passes through `node_grpc` or `node_kafka` (protocol), `node_service` (limits and
-//! validation), `node_replica` (batching into a Raft entry), `node_raft` (replication),
+//! validation), `node_partition` (batching into a Raft entry), `node_raft` (replication),
 //! `node_storage` (one fsync for all groups) and `node_core` (the state machine).
 //! docs/ARCHITECTURE.md follows this path file by file.
 

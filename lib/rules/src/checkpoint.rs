@@ -92,8 +92,10 @@ impl Checkpoint {
         };
         let is_live = |key| inputs.iter().any(|input| keys(input).contains(key));
         let suffix = offset_key("", partition);
-        let mut equal =
-            self.offsets.iter().filter(|(key, stored)| **stored == offset && key.ends_with(&suffix));
+        let mut equal = self
+            .offsets
+            .iter()
+            .filter(|(key, stored)| **stored == offset && key.ends_with(&suffix));
         !keys(lineage).iter().any(|key| self.offsets.contains_key(key))
             && equal.any(|(key, _)| !is_live(key))
     }

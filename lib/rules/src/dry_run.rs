@@ -37,8 +37,8 @@ impl<'a> DryRun<'a> {
     pub fn new(rules: &'a Rules, now_ms: i64) -> Self {
         let limits = Limits { record_bytes_max: usize::MAX, needs_key: false };
         let engines = (0..).zip(&rules.rules);
-        let engines =
-            engines.map(|(seed, rule)| Engine::new(rule.clone(), Progress::default(), limits, seed));
+        let engines = engines
+            .map(|(seed, rule)| Engine::new(rule.clone(), Progress::default(), limits, seed));
         DryRun {
             rules,
             engines: engines.collect(),
@@ -82,7 +82,8 @@ impl<'a> DryRun<'a> {
     pub fn finish(&mut self) -> Result<(), RunError> {
         // An output may set a timer in the next rule, and so on for ever if rules form a cycle.
         for _ in 0..self.engines.len() {
-            let last_ms = self.engines.iter().filter_map(|engine| engine.store.last_timer_ms()).max();
+            let last_ms =
+                self.engines.iter().filter_map(|engine| engine.store.last_timer_ms()).max();
             let Some(time_ms) = last_ms else { break };
             self.now_ms = self.now_ms.max(time_ms);
             self.fire_until(time_ms)?;
@@ -104,8 +105,10 @@ impl<'a> DryRun<'a> {
     /// Fires the timers of all rules in the order of their times.
     fn fire_until(&mut self, time_ms: i64) -> Result<(), RunError> {
         loop {
-            let timers =
-                self.engines.iter_mut().filter_map(|engine| Some((engine.store.next_timer()?.0, engine)));
+            let timers = self
+                .engines
+                .iter_mut()
+                .filter_map(|engine| Some((engine.store.next_timer()?.0, engine)));
             match timers.min_by_key(|(due_ms, _)| *due_ms) {
                 Some((due_ms, engine)) if due_ms <= time_ms => engine.fire_next(due_ms),
                 _ => return Ok(()),
@@ -204,6 +207,11 @@ impl History {
             }
             self.inputs.pop(at);
         }
-        Ok(self.inputs.positions().iter().zip(&self.ends).any(|(position, end)| position.offset < *end))
+        Ok(self
+            .inputs
+            .positions()
+            .iter()
+            .zip(&self.ends)
+            .any(|(position, end)| position.offset < *end))
     }
 }

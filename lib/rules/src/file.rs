@@ -41,8 +41,9 @@ impl Rules {
         if text.len() > FILE_BYTES_MAX {
             return Err(fault(text, 0, "a file of rules has at most 1 MiB"));
         }
-        let root = DeTable::parse(text)
-            .map_err(|error| fault(text, error.span().map_or(0, |span| span.start), error.message()))?;
+        let root = DeTable::parse(text).map_err(|error| {
+            fault(text, error.span().map_or(0, |span| span.start), error.message())
+        })?;
         let mut root = Table::new(text, 0, root.get_ref());
         let name = root.take("name");
         let tables = root.take("rules");
@@ -149,8 +150,9 @@ impl<'a> Table<'a> {
                 fold: self.need("fold", fold)?,
             },
             Some("when") => Kind::Threshold {
-                when: self
-                    .need("when", |table, when| table.cel(when, |cel| Expression::new(cel, true)))?,
+                when: self.need("when", |table, when| {
+                    table.cel(when, |cel| Expression::new(cel, true))
+                })?,
                 fold: self.need("fold", fold)?,
             },
             Some("match") => Kind::Match {
@@ -208,13 +210,15 @@ impl<'a> Table<'a> {
         })?;
         let duration =
             |table: &Self, value| Ok(Duration::from_millis(table.span_ms(value)?.unsigned_abs()));
-        let mut number =
-            |key, range: RangeInclusive<u32>| self.get(key, |table, value| table.number(value, range));
+        let mut number = |key, range: RangeInclusive<u32>| {
+            self.get(key, |table, value| table.number(value, range))
+        };
         let calls_per_second = number("rate", 1..=1_000_000)?;
         let at_once = number("at_once", 1..=10_000)?.unwrap_or(16);
         let attempts = number("attempts", 1..=1_000_000)?.unwrap_or(8);
         let initial = self.get("backoff", duration)?.unwrap_or(Duration::from_secs(1));
-        let word = self.get("after_failure", |table, value| table.word(value, &["wait", "continue"]))?;
+        let word =
+            self.get("after_failure", |table, value| table.word(value, &["wait", "continue"]))?;
         let waits = word != Some("continue");
         let handler = HandlerConfig {
             // So no call waits for the rate longer than a second.
@@ -290,14 +294,16 @@ impl<'a> Table<'a> {
 
     fn number(&self, value: Value<'a>, range: RangeInclusive<u32>) -> Result<u32, FileError> {
         let integer = value.get_ref().as_integer();
-        let number = integer.and_then(|digits| u32::from_str_radix(digits.as_str(), digits.radix()).ok());
+        let number =
+            integer.and_then(|digits| u32::from_str_radix(digits.as_str(), digits.radix()).ok());
         let what = format!("a whole number from {} to {}", range.start(), range.end());
         number.filter(|number| range.contains(number)).ok_or_else(|| self.expected(value, &what))
     }
 
     fn duration_ms(&self, value: Value<'a>) -> Result<i64, FileError> {
         let span = value.get_ref().as_str().and_then(|text| text.parse::<Span>().ok());
-        let duration = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
+        let duration =
+            span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()).ok());
         let ms = duration.as_ref().map(SignedDuration::as_millis).and_then(|ms| ms.try_into().ok());
         ms.filter(|ms| (0..=DURATION_MS_MAX).contains(ms)).ok_or_else(|| {
             self.expected(value, "a time such as \"500ms\", \"5m\", \"1h\" or \"7d\"")

@@ -92,7 +92,10 @@ impl Flow {
         });
         let mut flow = Flow::of(rules);
         let measured = futures::future::try_join_all(measured).await?;
-        flow.rules.iter_mut().zip(measured).for_each(|(step, figures)| step.figures = Some(figures));
+        flow.rules
+            .iter_mut()
+            .zip(measured)
+            .for_each(|(step, figures)| step.figures = Some(figures));
         Ok(Some(flow))
     }
 
@@ -143,7 +146,11 @@ async fn sample(
     };
     lags.retain(|lag| rule.from.contains(&lag.topic));
     let mut figures = Figures {
-        lag: lags.iter().map(|partition| partition.lag).sum::<Option<u64>>().filter(|_| !lags.is_empty()),
+        lag: lags
+            .iter()
+            .map(|partition| partition.lag)
+            .sum::<Option<u64>>()
+            .filter(|_| !lags.is_empty()),
         offset_sum: lags.iter().filter_map(|partition| partition.group_offset).sum(),
         counts: (!matches!(rule.kind, Kind::Webhook(_))).then(Counts::default),
         ..Figures::default()

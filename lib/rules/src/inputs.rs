@@ -101,7 +101,9 @@ impl Inputs {
         max_wait: Duration,
         now_ms: i64,
     ) -> Result<bool, ReadError> {
-        if self.has_fetched && self.partitions.iter().all(|partition| partition.ended_in == self.round) {
+        if self.has_fetched
+            && self.partitions.iter().all(|partition| partition.ended_in == self.round)
+        {
             sleep(LINGER).await;
         }
         self.round += 1;
@@ -113,12 +115,14 @@ impl Inputs {
         let options = FetchOptions { max_bytes, min_bytes: 1, max_wait, ..FetchOptions::default() };
         let Inputs { ref client, round, order, .. } = *self;
         let this = &Round { client, options, number: round, began_ms: now_ms, order };
-        let wanting = self.partitions.iter_mut().filter(|partition| partition.queue.bytes() < bytes / 2);
+        let wanting =
+            self.partitions.iter_mut().filter(|partition| partition.queue.bytes() < bytes / 2);
         let fetches = Vec::from_iter(wanting.map(|partition| partition.fetch(this)));
         let missed: Vec<u64> =
             stream::iter(fetches).buffer_unordered(FETCHES_AT_ONCE).try_collect().await?;
         self.missed_count += missed.iter().sum::<u64>();
-        self.has_fetched = self.partitions.iter().any(|partition| partition.queue.last_round() == Some(round));
+        self.has_fetched =
+            self.partitions.iter().any(|partition| partition.queue.last_round() == Some(round));
         Ok(self.has_fetched)
     }
 
@@ -126,13 +130,20 @@ impl Inputs {
     /// round must come first.
     pub(crate) fn peek(&self) -> Option<(usize, &str, &Fetch)> {
         let heads = self.partitions.iter().enumerate();
-        let heads = heads.filter_map(|(at, partition)| Some((at, partition.topic.as_str(), partition.queue.front()?)));
+        let heads = heads.filter_map(|(at, partition)| {
+            Some((at, partition.topic.as_str(), partition.queue.front()?))
+        });
         let next @ (.., head) = heads.min_by_key(|(.., head)| head.times().reached_ms)?;
         let Order::ByTime { lateness_ms, waits } = self.order else { return Some(next) };
         let held_ms = head.times().reached_ms.filter(|_| waits);
         let until_ms = held_ms.map_or(i64::MIN, |ms| ms + lateness_ms);
-        let has_ended = |partition: &Partition| partition.ended_in > head.round && partition.ended_ms >= until_ms;
-        self.partitions.iter().all(|partition| !partition.queue.is_empty() || has_ended(partition)).then_some(next)
+        let has_ended = |partition: &Partition| {
+            partition.ended_in > head.round && partition.ended_ms >= until_ms
+        };
+        self.partitions
+            .iter()
+            .all(|partition| !partition.queue.is_empty() || has_ended(partition))
+            .then_some(next)
     }
 
     /// Drops the event that [`Inputs::peek`] has returned.
@@ -161,20 +172,25 @@ impl Inputs {
 
     /// Returns where an open transaction has held a partition back for at least this time.
     pub(crate) fn held_for(&self, time: Duration) -> Option<String> {
-        let is_held = |partition: &&Partition| partition.held_since.is_some_and(|since| since.elapsed() >= time);
+        let is_held = |partition: &&Partition| {
+            partition.held_since.is_some_and(|since| since.elapsed() >= time)
+        };
         let Partition { topic, number, next_offset, .. } = self.partitions.iter().find(is_held)?;
         Some(format!("{topic}/{number}:{next_offset}"))
     }
 
     /// Whether all events from before the last round have been taken.
     pub(crate) fn is_at_end(&self) -> bool {
-        self.partitions.iter().all(|partition| partition.queue.is_empty() && partition.ended_in == self.round)
+        self.partitions
+            .iter()
+            .all(|partition| partition.queue.is_empty() && partition.ended_in == self.round)
     }
 
     /// The offsets of the first events that were not taken.
     pub(crate) fn positions(&self) -> Vec<GroupOffset> {
         let position = |partition: &Partition| {
-            let offset = partition.queue.front().map_or(partition.next_offset, |head| head.record().offset);
+            let offset =
+                partition.queue.front().map_or(partition.next_offset, |head| head.record().offset);
             GroupOffset::new(&partition.topic, partition.number, offset)
         };
         self.partitions.iter().map(position).collect()

@@ -179,8 +179,9 @@ impl Own {
     /// A flow of an earlier release has no list, but its rules show which topics it used.
     fn is_listed(self, name: &str, flow: &Json) -> bool {
         let Some(rules) = flow["rules"].as_array() else { return false };
-        let has_kind_but =
-            |kinds: &[&str]| rules.iter().any(|rule| kinds.iter().all(|kind| rule["kind"] != *kind));
+        let has_kind_but = |kinds: &[&str]| {
+            rules.iter().any(|rule| kinds.iter().all(|kind| rule["kind"] != *kind))
+        };
         match (self, flow[LISTED].as_array()) {
             (Own::Tasks, _) => true,
             (_, Some(listed)) => listed.iter().any(|listed| listed == name),
@@ -208,7 +209,9 @@ impl Own {
             }
             Own::Rejected => {
                 record.header("ce_rejected").is_some()
-                    && record.header(names::SOURCE).is_some_and(|source| source.starts_with(b"/rules/"))
+                    && record
+                        .header(names::SOURCE)
+                        .is_some_and(|source| source.starts_with(b"/rules/"))
             }
         }
     }

@@ -71,7 +71,8 @@ impl Queue {
 
     /// The keys of all events that are not taken.
     pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
-        let rest = self.fetches.iter().map(|fetch| &fetch.records.borrow_dependent()[fetch.taken_count..]);
+        let rest =
+            self.fetches.iter().map(|fetch| &fetch.records.borrow_dependent()[fetch.taken_count..]);
         rest.flatten().filter_map(|record| record.key)
     }
 

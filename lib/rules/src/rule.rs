@@ -87,8 +87,9 @@ pub(crate) struct Webhook {
 impl Rules {
     pub(crate) fn new(name: &str, mut rules: Vec<Rule>) -> Rules {
         let of_states = rules.iter().filter(|rule| rule.has_state());
-        let feeding = of_states
-            .flat_map(|rule| reaching(&rules, rule).into_iter().filter(|other| other.name != rule.name));
+        let feeding = of_states.flat_map(|rule| {
+            reaching(&rules, rule).into_iter().filter(|other| other.name != rule.name)
+        });
         let feeding = BTreeSet::from_iter(feeding.map(|rule| rule.name.clone()));
         rules.iter_mut().for_each(|rule| rule.feeds_state = feeding.contains(&rule.name));
         Rules { name: name.to_owned(), rules: rules.into_iter().map(Arc::new).collect() }

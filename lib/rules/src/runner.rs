@@ -177,8 +177,8 @@ impl Running {
         for (at, rule) in context.rules.rules.iter().enumerate() {
             let numbers = 0..context.topics.task_count(rule);
             count += numbers.len();
-            for number in
-                numbers.filter(|number| slots.iter().any(|own| own.partition == slot(&rule.name, *number)))
+            for number in numbers
+                .filter(|number| slots.iter().any(|own| own.partition == slot(&rule.name, *number)))
             {
                 let start =
                     || self.failures.spawn(keep_running(context.clone(), rule.clone(), number));

@@ -113,7 +113,8 @@ impl Topics {
     /// A transaction has one batch for each partition, and it is committed at a quarter of the
     /// smallest limit. So an output of up to half of that limit always fits.
     pub(crate) fn limits(&self, rule: &Rule) -> Limits {
-        let bytes_max = rule.outputs().into_iter().map(|topic| self.get(topic).batch_bytes_max).min();
+        let bytes_max =
+            rule.outputs().into_iter().map(|topic| self.get(topic).batch_bytes_max).min();
         Limits {
             record_bytes_max: bytes_max.unwrap_or(0) / 2,
             needs_key: self.get(&rule.output.to).is_compacted,

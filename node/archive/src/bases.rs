@@ -80,7 +80,8 @@ impl Bases {
     pub(super) fn released(&self, group: GroupId, current: Option<&Chain>) -> Option<Chain> {
         let by_group = self.by_group.lock();
         let State::Released(base) = by_group.get(&group)? else { return None };
-        let is_newer = |chain: &Chain| base.number > chain.number && base.generation >= chain.generation;
+        let is_newer =
+            |chain: &Chain| base.number > chain.number && base.generation >= chain.generation;
         current.is_none_or(is_newer).then(|| base.clone())
     }
 
@@ -108,7 +109,10 @@ impl Backups {
         now_ms: u64,
     ) {
         let shared = || {
-            chain.chunks.iter().filter(|chunk| chunk.end > chain.own_end && chunk.shared_since_ms.is_some())
+            chain
+                .chunks
+                .iter()
+                .filter(|chunk| chunk.end > chain.own_end && chunk.shared_since_ms.is_some())
         };
         let shared_bytes: u64 = shared().map(|chunk| chunk.bytes).sum();
         let all_bytes =
@@ -127,7 +131,8 @@ impl Backups {
             || has_erased
             || shared().any(|chunk| chunk.shared_since_ms <= now_ms.checked_sub(after_ms));
         let partition = replica.partition();
-        let checkpoint_bytes = partition.map_or(u64::MAX, |partition| partition.config().checkpoint_list.bytes);
+        let checkpoint_bytes =
+            partition.map_or(u64::MAX, |partition| partition.config().checkpoint_list.bytes);
         let is_large = shared_bytes
             >= chain.page_bytes.max(limits::BACKUP_BASE_AFTER_BYTES.min(checkpoint_bytes))
             && partition.is_none_or(|partition| partition.base_start() > chain.start);

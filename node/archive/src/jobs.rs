@@ -44,6 +44,7 @@ impl StoreMaintenance {
     /// `None` if this node has lost the leadership or the folder meanwhile.
     async fn scrub(&self, folder: ClusterId) -> Option<StepResult<()>> {
         let backups = &self.backups;
+        let is_quick = self.job == Job::Check;
         let deposed = async {
             while backups.host.leads_metadata() && backups.host.archive.folder() == folder {
                 sleep(limits::CLEANER_INTERVAL).await;
@@ -52,7 +53,7 @@ impl StoreMaintenance {
         tokio::select! {
             biased;
             () = deposed => None,
-            scrubbed = Box::pin(backups.scrub_store(folder, self.job == Job::Check)) => Some(scrubbed),
+            scrubbed = Box::pin(backups.scrub_store(folder, is_quick)) => Some(scrubbed),
         }
     }
 }
@@ -114,7 +115,6 @@ impl Backups {
         let state = match &result {
             Ok(_) => JobState { done_ms: self.host.clock().now_ms(), failure: None },
             Err(error) => {
-                tracing::warn!(job = job.name(), error, "a job of the backup has failed");
                 JobState { failure: Some(error.chars().take(FAILURE_MAX).collect()), ..before }
             }
         };
@@ -186,7 +186,9 @@ impl Backups {
         self.note_for_round(folder, |notes| notes.oldest = (oldest.sequence, first.finished_ms));
         let mut published = rounds.latest.subscribe();
         let published = published.wait_for(|current| {
-            current.as_ref().is_some_and(|(own, manifest)| *own == folder && manifest.oldest >= oldest.sequence)
+            current
+                .as_ref()
+                .is_some_and(|(own, manifest)| *own == folder && manifest.oldest >= oldest.sequence)
         });
         let published =
             timeout(MARK_TIMEOUT * 8, published).await.ok().and_then(|waited| waited.ok()?.clone());

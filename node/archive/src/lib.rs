@@ -71,7 +71,7 @@ struct RoundRequests {
 
 async fn start_jobs(backups: Arc<Backups>) {
     backups.host.jobs().spawn(backups.clone().check_fence_at_start());
-    backups.host.jobs().start(restore::Resumer { backups: backups.clone() });
+    backups.host.jobs().start(restore::Resumer::new(&backups));
     let has_store = |metadata: &Arc<MetadataState>| metadata.settings().object_store().is_some();
     drop(backups.host.watch_metadata().wait_for(has_store).await);
     backups.host.jobs().start(rounds::RoundJob::new(&backups));
@@ -179,7 +179,8 @@ impl Backups {
             let own = status.topics.iter().find(|storage| storage.topic == topic.as_str());
             own.map(|own| own.through_ms).filter(|_| status.through_ms.is_some())
         };
-        let is_damaged = |status: &BackupStatus| status.damaged.iter().any(|name| name == topic.as_str());
+        let is_damaged =
+            |status: &BackupStatus| status.damaged.iter().any(|name| name == topic.as_str());
         let has_topic = |status: &BackupStatus, ms| {
             has_reached(status, ms) || (through_ms(status) >= Some(ms) && !is_damaged(status))
         };
@@ -210,7 +211,9 @@ impl Backups {
                     (response.marks, response.suspects) = self.mark(&mark.groups).await;
                     Ok(())
                 }
-                Step::Upload(upload) => self.upload(upload).await.map(|groups| response.groups = groups),
+                Step::Upload(upload) => {
+                    self.upload(upload).await.map(|groups| response.groups = groups)
+                }
                 Step::Progress(progress) => {
                     let successor = progress.status.as_ref().map_or("", |status| &status.successor);
                     self.note_successor(
@@ -230,11 +233,16 @@ impl Backups {
                 }
                 Step::Restore(request) => {
                     let call = RestoreWithRequest { request: Some(request), options: None };
-                    self.restorer().follow_restore(call).await.map(|restore| response.restore = Some(restore))
+                    self.restorer()
+                        .follow_restore(call)
+                        .await
+                        .map(|restore| response.restore = Some(restore))
                 }
-                Step::RestoreWith(call) => {
-                    self.restorer().follow_restore(call).await.map(|restore| response.restore = Some(restore))
-                }
+                Step::RestoreWith(call) => self
+                    .restorer()
+                    .follow_restore(call)
+                    .await
+                    .map(|restore| response.restore = Some(restore)),
             };
             response.is_refused = matches!(result, Err(StepError::Refused(_)));
             response.failure = result.err().map(|error| error.to_string());

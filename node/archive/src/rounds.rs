@@ -143,16 +143,14 @@ impl node_runtime::jobs::Job for RoundJob {
             outcome.failures.push(error.to_string());
         }
         let Outcome { failures, behind, is_complete } = outcome;
-        let failure = (!failures.is_empty()).then(|| failures.join("; "));
-        match &failure {
-            None => {
-                self.succeeded = Instant::now();
-                backups.record_job(folder, Job::Round, Ok(0)).await;
-            }
-            Some(failure) if self.succeeded.elapsed() >= limits::BACKUP_FAILING_AFTER => {
-                backups.record_job(folder, Job::Round, Err(failure.clone())).await;
-            }
-            Some(_) => {}
+        // A restart of a node, or a change of a leader, fails a round or two.
+        let has_lasted = self.succeeded.elapsed() >= limits::BACKUP_FAILING_AFTER;
+        let failure = (has_lasted && !failures.is_empty()).then(|| failures.join("; "));
+        if failures.is_empty() {
+            self.succeeded = Instant::now();
+            backups.record_job(folder, Job::Round, Ok(0)).await;
+        } else if let Some(failure) = &failure {
+            backups.record_job(folder, Job::Round, Err(failure.clone())).await;
         }
         self.announce(folder, failures.into_iter().chain(behind).collect()).await;
         let interval = interval_of(&backups.host.metadata());
@@ -246,8 +244,9 @@ impl Backups {
                 rounds.served_ms.store(started_ms, Ordering::Relaxed);
             }
         }
-        let is_noted =
-            |noted: &mut Arc<Verified>| scrubbed.as_ref().is_some_and(|own| Arc::ptr_eq(own, noted));
+        let is_noted = |noted: &mut Arc<Verified>| {
+            scrubbed.as_ref().is_some_and(|own| Arc::ptr_eq(own, noted))
+        };
         rounds.notes.lock().scrubbed.take_if(is_noted);
         outcome.failures.extend(self.status().describe_failures(&next));
         outcome.behind = self
@@ -277,7 +276,8 @@ impl Backups {
             newest => Some(newest?).filter(|newest| newest.sequence >= published || believes),
         };
         // A later manifest proves nothing: its upload may have gone into an empty mount point.
-        let is_later = |manifest: &Manifest| (manifest.oldest.max(1)..manifest.sequence).contains(&published);
+        let is_later =
+            |manifest: &Manifest| (manifest.oldest.max(1)..manifest.sequence).contains(&published);
         if newest.as_ref().is_some_and(|newest| newest.manifest.as_ref().is_some_and(is_later))
             && !(believes || backup.has_manifest(published).await?)
         {
@@ -324,7 +324,8 @@ impl Backups {
         let mut leaders = BTreeMap::new();
         let marks = self.ask_all(Step::Mark(pb::MarkGroups::default()), MARK_TIMEOUT).await;
         for (node, answer) in marks {
-            let answer = answer.map_err(|error| failures.push(error.to_string())).unwrap_or_default();
+            let answer =
+                answer.map_err(|error| failures.push(error.to_string())).unwrap_or_default();
             leaders.extend(answer.marks.iter().map(|mark| (mark.group, (node, mark.end))));
             suspects.extend(answer.suspects);
         }
@@ -350,9 +351,12 @@ impl Backups {
             )
         });
         for answer in futures::future::join_all(uploads).await {
-            let answer = answer.map_err(|error| failures.push(error.to_string())).unwrap_or_default();
+            let answer =
+                answer.map_err(|error| failures.push(error.to_string())).unwrap_or_default();
             for group in answer.groups {
-                if let Ok(index) = next.groups.binary_search_by_key(&group.group, |known| known.group) {
+                if let Ok(index) =
+                    next.groups.binary_search_by_key(&group.group, |known| known.group)
+                {
                     next.groups[index] = group;
                 }
             }

@@ -127,7 +127,9 @@ impl Status<'_> {
         let predecessor = backup.predecessors().next().filter(|_| !has_left);
         let failure = self.backups.job_state(Job::Collection).failure.filter(|_| !has_left);
         (erasure.in_store, erasure.in_store_until_ms) = match (predecessor, failure) {
-            _ if status.warnings.iter().any(|warning| warning == VERSIONED) => (VERSIONED.to_owned(), None),
+            _ if status.warnings.iter().any(|warning| warning == VERSIONED) => {
+                (VERSIONED.to_owned(), None)
+            }
             (Some(folder), _) => (format!("until the earlier backup {folder} is deleted"), None),
             (_, Some(failure)) => (format!("until old objects can be deleted: {failure}"), None),
             _ if has_left => (String::new(), None),
@@ -137,7 +139,8 @@ impl Status<'_> {
 
     /// The newest moment that the backup has reached, also if the store has lost it since.
     pub(super) fn known_through_ms(self) -> Option<u64> {
-        let reported = self.host.archive.progress().status.as_ref().and_then(|status| status.through_ms);
+        let reported =
+            self.host.archive.progress().status.as_ref().and_then(|status| status.through_ms);
         reported.or_else(|| self.recorded_status().through_ms)
     }
 
@@ -202,9 +205,12 @@ impl Status<'_> {
     /// One sentence on the groups whose segments or bases fail.
     pub(super) fn describe_failures(self, manifest: &Manifest) -> Option<String> {
         let metadata = self.host.metadata();
-        let failing =
-            manifest.groups.iter().filter(|group| !group.failure.is_empty() && group.lost.is_empty());
-        let names = listed(failing.clone().map(|group| group_name(&metadata, GroupId(group.group))));
+        let failing = manifest
+            .groups
+            .iter()
+            .filter(|group| !group.failure.is_empty() && group.lost.is_empty());
+        let names =
+            listed(failing.clone().map(|group| group_name(&metadata, GroupId(group.group))));
         failing.clone().next().map(|first| format!("{names}: {}", first.failure))
     }
 
@@ -234,7 +240,8 @@ impl Status<'_> {
             ),
             ..window_of(latest)
         };
-        let ends = latest.groups.iter().filter_map(|group| Some((group.group, group.chain.as_ref()?.end)));
+        let ends =
+            latest.groups.iter().filter_map(|group| Some((group.group, group.chain.as_ref()?.end)));
         BackupProgress {
             ends: ends.collect(),
             status: Some(status),
@@ -302,8 +309,8 @@ fn update_topic(topic: &mut TopicStorage, metadata: &MetadataState) -> bool {
 fn window_of(manifest: &Manifest) -> BackupStatus {
     let since_ms = Some(manifest.since_ms).filter(|ms| *ms > 0);
     let damaged = manifest.groups.iter().filter(|group| is_damaged(group));
-    let damaged =
-        damaged.map(|group| if group.topic.is_empty() { "the cluster's tables" } else { &group.topic });
+    let damaged = damaged
+        .map(|group| if group.topic.is_empty() { "the cluster's tables" } else { &group.topic });
     BackupStatus {
         since_ms,
         through_ms: since_ms.and(through_ms(manifest)),

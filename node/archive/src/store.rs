@@ -83,8 +83,12 @@ impl Backups {
     /// Adds the stores of the other folders in which the cluster may have segments.
     pub(super) async fn with_sources(&self, mut backup: Backup) -> Backup {
         let metadata = self.host.metadata();
-        for (folder, _) in metadata.backup().sources.iter().filter(|(_, source)| !source.url.is_empty()) {
-            backup.others.extend(self.host.archive.store_of(*folder).await.map(|store| (*folder, store)));
+        for (folder, _) in
+            metadata.backup().sources.iter().filter(|(_, source)| !source.url.is_empty())
+        {
+            backup
+                .others
+                .extend(self.host.archive.store_of(*folder).await.map(|store| (*folder, store)));
         }
         backup
     }

@@ -59,7 +59,9 @@ impl Backups {
                 (true, false) => lost.take(),
                 (false, _) => lost.all().take(1).cloned().collect(),
             };
-            suspects.extend(segments.iter().map(|segment| Suspect { group, segment: segment.encode() }));
+            suspects.extend(
+                segments.iter().map(|segment| Suspect { group, segment: segment.encode() }),
+            );
         }
         let marks = self.confirmed_ends(replicas).await.into_iter().map(|(replica, end)| {
             let mark = GroupMark { group: replica.raft().group().0, end, ..GroupMark::default() };
@@ -104,7 +106,8 @@ impl Backups {
         let mut extended = Vec::new();
         groups.sort_by_key(|group| group.through_ms);
         for group in groups {
-            let found = ends.binary_search_by_key(&group.group, |(replica, _)| replica.raft().group().0);
+            let found =
+                ends.binary_search_by_key(&group.group, |(replica, _)| replica.raft().group().0);
             let Ok((replica, end)) = found.map(|index| &ends[index]) else { continue };
             extended.push(self.extend_group(&mut round, group, replica, *end).await?);
         }
@@ -186,9 +189,9 @@ impl Backups {
         // of a round: it may be large.
         let is_new =
             group.chain.is_none() && group.through_ms > 0 && !is_restored(&self.host, replica);
-        let is_small = replica
-            .partition()
-            .is_none_or(|partition| partition.view().log_bytes() <= limits::BACKUP_BASE_AFTER_BYTES);
+        let is_small = replica.partition().is_none_or(|partition| {
+            partition.view().log_bytes() <= limits::BACKUP_BASE_AFTER_BYTES
+        });
         let empty = (is_new && first == 0 && (is_small || round.sequence > 1)).then(Chain::default);
         let mut old = group.chain.clone().or(empty).filter(|chain| chain.end >= first);
         if let Some(Chain { chunks, own_end, .. }) = &mut old {
@@ -245,8 +248,8 @@ impl Backups {
         let remote = view.sealed.as_ref().filter(|sealed| sealed.remote.is_some());
         group.local_bytes = view.local_bytes();
         group.remote_bytes = remote.map_or(0, |sealed| sealed.bytes);
-        group.is_copying =
-            remote.is_some_and(|sealed| sealed.own_end(self.host.archive.folder()) < sealed.offsets.end);
+        group.is_copying = remote
+            .is_some_and(|sealed| sealed.own_end(self.host.archive.folder()) < sealed.offsets.end);
         // Also with the tier, which may be turned off while no round can end.
         group.is_recalling = !view.is_local();
         group.erased_id = view.cleaned_erasure_id();

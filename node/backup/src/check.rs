@@ -80,11 +80,14 @@ impl<'a> Checker<'a> {
     ) -> BackupResult<BTreeMap<u32, Faults>> {
         let mut before = std::mem::take(&mut self.chains);
         let checker = &*self;
-        let reads = chains.into_iter().map(|(group, chain)| {
-            let base = (chain.number, chain.pages.first().cloned());
-            let known = before.remove(&group).filter(|known| known.base == base);
-            async move { checker.follow(group, chain, known).await.map(|followed| (group, followed)) }
-        });
+        let reads =
+            chains.into_iter().map(|(group, chain)| {
+                let base = (chain.number, chain.pages.first().cloned());
+                let known = before.remove(&group).filter(|known| known.base == base);
+                async move {
+                    checker.follow(group, chain, known).await.map(|followed| (group, followed))
+                }
+            });
         let reads = stream::iter(Vec::from_iter(reads)).buffered(REQUESTS_AT_ONCE / CHUNKS_AT_ONCE);
         let mut chains: BTreeMap<u32, Followed> = reads.try_collect().await?;
         let new = chains.values().flat_map(Followed::needed);
@@ -92,8 +95,9 @@ impl<'a> Checker<'a> {
         self.check_segments(new.map(|segment| (segment.name, segment)).collect()).await?;
         let mut found = BTreeMap::new();
         for (group, chain) in &mut chains {
-            let lost =
-                |segment: &RemoteSegment| Some((segment.clone(), self.segments.get(&segment.name)?.clone()?));
+            let lost = |segment: &RemoteSegment| {
+                Some((segment.clone(), self.segments.get(&segment.name)?.clone()?))
+            };
             let segments = Vec::from_iter(chain.needed().filter_map(lost));
             if !segments.is_empty() || !chain.faults.is_empty() {
                 found.insert(*group, Faults { parts: chain.faults.clone(), segments });
@@ -121,8 +125,9 @@ impl<'a> Checker<'a> {
         let mut followed = known.unwrap_or(Followed { base, ..Followed::default() });
         let chunks = Vec::from_iter(chain.chunks.iter().filter(|chunk| chunk.end > followed.end));
         let is_partition = group >= GroupId::PARTITION_FIRST.0;
-        let is_read =
-            |chunk: &Chunk| !self.is_quick || (is_partition && chunk.changes_segments != Some(false));
+        let is_read = |chunk: &Chunk| {
+            !self.is_quick || (is_partition && chunk.changes_segments != Some(false))
+        };
         if is_new {
             followed.bytes += chain.page_bytes;
             let mut read = chain.pages.iter().try_for_each(|object| self.look_for(object));
@@ -274,7 +279,8 @@ impl Followed {
             CleanStep::Drop { end, .. } => (0..=end, None),
             // The source had a longer log. The replica refuses this step, and so all later ones.
             CleanStep::Localize { end, .. }
-                if end < self.log_start && self.segments.keys().any(|segment_end| *segment_end > end) =>
+                if end < self.log_start
+                    && self.segments.keys().any(|segment_end| *segment_end > end) =>
             {
                 self.sealed_index = u64::MAX;
                 return;
@@ -282,7 +288,8 @@ impl Followed {
             CleanStep::Localize { .. } => (0..=u64::MAX, None),
             _ => return,
         };
-        self.replaced.extend(self.segments.extract_if(ends, |_, _| true).map(|(_, segment)| segment));
+        self.replaced
+            .extend(self.segments.extract_if(ends, |_, _| true).map(|(_, segment)| segment));
         self.segments.extend(new.map(|segment| (segment.offsets.end, segment)));
     }
 

@@ -50,8 +50,9 @@ impl Collector {
         oldest: &Manifest,
         latest: &Manifest,
     ) -> BackupResult<Collected> {
-        let chains_of =
-            |manifest: &Manifest| Vec::from_iter(manifest.groups.iter().flat_map(|group| group.chain.clone()));
+        let chains_of = |manifest: &Manifest| {
+            Vec::from_iter(manifest.groups.iter().flat_map(|group| group.chain.clone()))
+        };
         let mut chains = chains_of(oldest);
         let mut restored = BTreeMap::new();
         let mut garbage = Vec::new();
@@ -97,14 +98,19 @@ impl Collector {
     /// Returns whether the store had all bases.
     async fn read_segments(&mut self, backup: &Backup, chains: &[Chain]) -> BackupResult<bool> {
         let bases = chains.iter().filter(|chain| chain.is_remote);
-        let bases = BTreeMap::from_iter(bases.filter_map(|chain| Some((chain.pages.first()?, chain))));
+        let bases =
+            BTreeMap::from_iter(bases.filter_map(|chain| Some((chain.pages.first()?, chain))));
         self.segments.retain(|object, _| bases.contains_key(object));
         let mut reads = Vec::new();
-        for (object, chain) in bases.into_iter().filter(|(object, _)| !self.segments.contains_key(*object)) {
+        for (object, chain) in
+            bases.into_iter().filter(|(object, _)| !self.segments.contains_key(*object))
+        {
             reads.push(async move {
                 let mut base = Followed::default();
                 let read = base.read_base(backup, GroupId::PARTITION_FIRST, chain, false).await;
-                read.map(|()| (object.clone(), base.segments.values().map(|segment| segment.name).collect()))
+                read.map(|()| {
+                    (object.clone(), base.segments.values().map(|segment| segment.name).collect())
+                })
             });
         }
         let mut bases = stream::iter(reads).buffered(REQUESTS_AT_ONCE);

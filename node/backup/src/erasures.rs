@@ -47,7 +47,8 @@ pub fn add_erasures(plan: &mut RestorePlan, metadata: &MetadataState, keys: &[Er
         topic.erasures.sort_by_key(|key| key.id);
         topic.erasures.dedup_by_key(|key| key.id);
         let real = topic.erasures.iter().filter(|key| key.digest.iter().any(|byte| *byte != 0));
-        let reached = BTreeSet::from_iter(real.filter_map(|key| firsts.range(..=key.id).next_back()));
+        let reached =
+            BTreeSet::from_iter(real.filter_map(|key| firsts.range(..=key.id).next_back()));
         let is_later = |key: &&&ErasedKey| {
             !is_own(key) || (key.id > metadata.erasure_id_last() && !reached.contains(&key.id))
         };
@@ -83,7 +84,8 @@ pub(crate) fn erased_id_last(manifest: &Manifest, latest: &Manifest) -> u64 {
     let chains = manifest.groups.iter().filter_map(|group| Some((group, group.chain.as_ref()?)));
     // Any group's chunk keeps a whole shared object.
     let shared = chains.clone().flat_map(|(_, chain)| &chain.chunks);
-    let clean_ms = shared.filter_map(|chunk| chunk.shared_since_ms).fold(manifest.started_ms, u64::min);
+    let clean_ms =
+        shared.filter_map(|chunk| chunk.shared_since_ms).fold(manifest.started_ms, u64::min);
     let later = latest.erasures.iter().filter(|key| key.open_ms >= clean_ms).map(|key| key.id - 1);
     let stale = chains.filter(|(group, chain)| chain.erased_id < group.erased_id);
     later.chain(stale.map(|(_, chain)| chain.erased_id)).fold(latest.erasure_id_last, u64::min)

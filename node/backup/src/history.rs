@@ -192,7 +192,8 @@ mod tests {
     async fn published(folder: &Path, rounds: &[[u64; 2]]) -> (Backup, Vec<Manifest>) {
         let store = Store::new(node_objects::open(folder.to_str().unwrap()).unwrap());
         let backup = Backup::new(store, ClusterId(uuid::Uuid::nil()));
-        let manifests = Vec::from_iter((1..).zip(rounds).map(|(sequence, rounds)| manifest(sequence, *rounds)));
+        let manifests =
+            Vec::from_iter((1..).zip(rounds).map(|(sequence, rounds)| manifest(sequence, *rounds)));
         for manifest in &manifests {
             backup.publish(manifest).await.unwrap();
         }

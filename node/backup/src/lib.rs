@@ -102,10 +102,13 @@ impl Backup {
     pub async fn find(store: &Store, id: &str) -> BackupResult<Vec<Backup>> {
         let folders = store.folders().await?;
         let folders = Vec::from_iter(folders.iter().filter_map(|name| Uuid::parse_str(name).ok()));
-        let mut found = Vec::from_iter(folders.iter().filter(|folder| folder.to_string().starts_with(id)));
+        let mut found =
+            Vec::from_iter(folders.iter().filter(|folder| folder.to_string().starts_with(id)));
         // A cluster's later folders begin like its id.
         if let Some(cluster) = Uuid::parse_str(id).ok().filter(|_| found.is_empty()) {
-            found.extend(folders.iter().filter(|folder| folder.as_u64_pair().0 == cluster.as_u64_pair().0));
+            found.extend(
+                folders.iter().filter(|folder| folder.as_u64_pair().0 == cluster.as_u64_pair().0),
+            );
         }
         Ok(found.into_iter().map(|folder| Backup::new(store.clone(), ClusterId(*folder))).collect())
     }
@@ -259,7 +262,8 @@ pub fn through_ms(manifest: &Manifest) -> Option<u64> {
 /// The newest moment that can be restored once `next` follows `latest`. If its groups differ, the
 /// slowest must have reached the others' last round, whose entries may have causes in it.
 fn restorable_ms(next: &Manifest, latest: &Manifest) -> u64 {
-    let moments = |manifest: &Manifest| Vec::from_iter(manifest.groups.iter().map(|group| group.through_ms));
+    let moments =
+        |manifest: &Manifest| Vec::from_iter(manifest.groups.iter().map(|group| group.through_ms));
     let has_caught_up = moments(next).iter().min() >= moments(latest).iter().max();
     let has_no_gap = next.groups.iter().all(|group| group.gap_ms < latest.through_ms.max(1));
     let before = moments(latest).into_iter().min().filter(|_| has_caught_up && has_no_gap);

@@ -81,7 +81,8 @@ impl Backup {
         let is_cluster = plan.request.iter().all(|request| request.topic.is_empty());
         let coordinators =
             (GroupId::COORDINATOR_FIRST.0..).take(metadata.coordinator_count() as usize);
-        let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.group);
+        let partitions =
+            plan.topics.iter().flat_map(|topic| &topic.partitions).map(|partition| partition.group);
         let groups = Vec::from_iter(coordinators.clone().chain(partitions));
         let mut histories = timeline.histories(&groups).await?;
         let (mut cuts, mut causes) = self.scan(&histories, at_ms).await?;
@@ -95,7 +96,9 @@ impl Backup {
         let mut tables = Vec::from_iter(logs.iter().map(|(group, log)| log.table_at(cuts[group])));
         committed.extend(tables.iter().flat_map(undelivered_commits).cloned());
         for table in &mut tables {
-            committed.iter().for_each(|transaction| table.apply_marker(transaction, Decision::Commit));
+            committed
+                .iter()
+                .for_each(|transaction| table.apply_marker(transaction, Decision::Commit));
             plan.offsets.extend(commits(table, &plan.topics, at_ms));
             let keys = table.transactions().idempotency_keys().filter(|_| is_cluster);
             plan.idempotency_keys.extend(keys.map(|key| {
@@ -118,7 +121,8 @@ impl Backup {
                 chain.chunks.retain(|chunk| chunk.start < chain.end);
                 (partition.chain, through_ms) = (Some(chain), through_ms.min(own_ms));
             }
-            let is_asked_for = !is_cluster && plan.request.iter().all(|request| request.at_ms.is_some());
+            let is_asked_for =
+                !is_cluster && plan.request.iter().all(|request| request.at_ms.is_some());
             let mut gaps = deletion_gaps(&timeline.latest.gaps, &topic.topic);
             if is_asked_for && through_ms < at_ms && gaps.any(|gap| covers(gap, at_ms)) {
                 return Err(missing(format!(
@@ -129,7 +133,10 @@ impl Backup {
                     Moment(through_ms)
                 )));
             }
-            let groups = topic.partitions.iter().map(|partition| group_in(&timeline.latest, partition.group));
+            let groups = topic
+                .partitions
+                .iter()
+                .map(|partition| group_in(&timeline.latest, partition.group));
             let is_last = groups.flatten().next().is_none()
                 && plan.request.iter().all(|request| request.at_ms.is_none());
             plan.notes.extend((through_ms < at_ms || is_last).then(|| match through_ms {
@@ -290,7 +297,8 @@ impl Backup {
 impl CoordinatorLog {
     fn note(&self, group: u32, causes: &mut Causes) {
         let mut table = self.base.clone();
-        undelivered_commits(&table).for_each(|transaction| causes.note_decision(transaction, (group, 0)));
+        undelivered_commits(&table)
+            .for_each(|transaction| causes.note_decision(transaction, (group, 0)));
         for (entry, command) in &self.commands {
             match command {
                 Some(command) => {
@@ -304,7 +312,9 @@ impl CoordinatorLog {
 
     fn table_at(&self, end: u64) -> GroupTable {
         let mut table = self.base.clone();
-        for (entry, command) in self.commands.iter().take_while(|(entry, _)| entry.position.index < end) {
+        for (entry, command) in
+            self.commands.iter().take_while(|(entry, _)| entry.position.index < end)
+        {
             match command {
                 Some(command) => drop(table.apply(entry.position, command)),
                 None => table.apply_blank(entry.position),
@@ -327,7 +337,9 @@ fn decoded<T>(
 
 fn undelivered_commits(table: &GroupTable) -> impl Iterator<Item = &Transaction> {
     let active = table.transactions().active().iter();
-    active.filter(|(_, active)| active.decision == Some(Decision::Commit)).map(|(transaction, _)| transaction)
+    active
+        .filter(|(_, active)| active.decision == Some(Decision::Commit))
+        .map(|(transaction, _)| transaction)
 }
 
 /// Whether a restore needs the groups of this topic, or those of the tables if it is empty.
@@ -349,7 +361,11 @@ pub(crate) fn newest_ms(
     } else if needed.clone().any(|group| group.topic == *topic) {
         common_ms(needed).or(through_ms(latest))
     } else {
-        latest.deleted.iter().rfind(|deleted| deleted.topic == *topic).map(|deleted| deleted.through_ms)
+        latest
+            .deleted
+            .iter()
+            .rfind(|deleted| deleted.topic == *topic)
+            .map(|deleted| deleted.through_ms)
     };
     newest_ms.ok_or_else(|| missing(format!("the backup has no topic {topic}")))
 }
@@ -415,7 +431,8 @@ fn commits(table: &GroupTable, topics: &[TopicPlan], at_ms: u64) -> Vec<Bytes> {
     for group in BTreeSet::from_iter(table.group_names()) {
         let offsets = table.offsets(group).into_iter().flatten();
         let offsets = Vec::from_iter(offsets.filter_map(|((topic, partition), at)| {
-            let (name, _) = names.get(topic.as_str()).filter(|(_, count)| (*partition as usize) < *count)?;
+            let (name, _) =
+                names.get(topic.as_str()).filter(|(_, count)| (*partition as usize) < *count)?;
             let offset = at.offset;
             let metadata = at.metadata.clone();
             let kafka = at.kafka;

@@ -92,7 +92,9 @@ pub fn end_round(next: &mut Manifest, latest: &Manifest, ended: Ended<'_>) {
     note_broken(&mut gaps, next, latest);
     close_repaired(&mut gaps, next);
     note_lost_with_source(&mut gaps, next);
-    gaps.retain(|gap| gap.moments.iter().any(|moments| moments.before_ms.is_none_or(|ms| ms > since_ms)));
+    gaps.retain(|gap| {
+        gap.moments.iter().any(|moments| moments.before_ms.is_none_or(|ms| ms > since_ms))
+    });
     next.gaps = gaps;
     erasures::carry(next, ended.metadata);
 }
@@ -103,7 +105,8 @@ pub fn has_news(next: &Manifest, latest: &Manifest, own_entries: u64) -> bool {
     let is_same = |(next, latest): (&GroupBackup, &GroupBackup)| {
         let own = if next.group == GroupId::METADATA.0 { own_entries } else { 0 };
         let (after, before) = (next.chain.as_ref(), latest.chain.as_ref());
-        after.map(|chain| (chain.number, chain.end)) == before.map(|chain| (chain.number, chain.end + own))
+        after.map(|chain| (chain.number, chain.end))
+            == before.map(|chain| (chain.number, chain.end + own))
             && (next.group, next.damaged_number) == (latest.group, latest.damaged_number)
             && next.lost == latest.lost
     };
@@ -164,7 +167,8 @@ pub(crate) fn note_broken(gaps: &mut Vec<Gap>, next: &Manifest, latest: &Manifes
     if next.through_ms > gap_ms {
         open_gaps(gaps, &[Kind::Broken]).for_each(|gap| gap.before_ms = Some(latest.finished_ms));
     }
-    let mut open = BTreeSet::from_iter(open_gaps(gaps, &[Kind::Broken]).map(|gap| gap.topic.clone()));
+    let mut open =
+        BTreeSet::from_iter(open_gaps(gaps, &[Kind::Broken]).map(|gap| gap.topic.clone()));
     let broken =
         next.groups.iter().filter(|group| group.gap_ms == next.started_ms && latest.since_ms > 0);
     for group in broken.filter(|group| open.insert(group.topic.clone())) {

@@ -86,12 +86,16 @@ impl Backup {
         let request = plan.request.clone().unwrap_or_default();
         let options = plan.options.clone().unwrap_or_default();
         let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions);
-        let chains = partitions.filter_map(|partition| Some((partition.group, partition.chain.as_ref()?))).collect();
+        let chains = partitions
+            .filter_map(|partition| Some((partition.group, partition.chain.as_ref()?)))
+            .collect();
         let mut checker = Checker::new(self, options.quick).await?;
         let mut found = checker.check(chains).await?;
         let mut faults = Vec::new();
         for topic in &plan.topics {
-            for own in topic.partitions.iter().filter_map(|partition| found.remove(&partition.group)) {
+            for own in
+                topic.partitions.iter().filter_map(|partition| found.remove(&partition.group))
+            {
                 faults.extend(own.errors().map(|error| (topic.topic.clone(), error.clone())));
             }
         }
@@ -113,7 +117,9 @@ impl Backup {
         let more = texts.len().saturating_sub(FAULTS_NAMED_MAX);
         let mut text = Vec::from_iter(texts.into_iter().take(FAULTS_NAMED_MAX));
         text.extend((more > 0).then(|| format!("{more} more objects are missing or damaged")));
-        let known = faults.iter().filter_map(|(_, error)| Some((error.object()?.to_owned(), error.clone())));
+        let known = faults
+            .iter()
+            .filter_map(|(_, error)| Some((error.object()?.to_owned(), error.clone())));
         let verified = match self.walk(true, known.collect(), |_| {}).await {
             Err(error) if error.is_loss() => Verified::default(),
             verified => verified?,
@@ -121,10 +127,12 @@ impl Backup {
         let latest = self.latest().await.ok().flatten().unwrap_or_default();
         let mut ms = request.at_ms.or(newest_ms(&latest, request, options).ok()).unwrap_or(0);
         let gaps = verified.gaps.iter().filter(|gap| needs(request, options, &gap.topic));
-        let topics = faults.iter().map(|(topic, _)| topic.as_str()).filter(|topic| !topic.is_empty());
+        let topics =
+            faults.iter().map(|(topic, _)| topic.as_str()).filter(|topic| !topic.is_empty());
         let mut topics = BTreeSet::from_iter(topics);
         let losses = public_gaps(&verified.losses);
-        let lost = losses.iter().filter(|gap| needs(request, options, &gap.topic) && covers(gap, ms));
+        let lost =
+            losses.iter().filter(|gap| needs(request, options, &gap.topic) && covers(gap, ms));
         topics.extend(lost.map(|gap| gap.topic.as_str()));
         // The latest gap comes first, so each earlier one is met after it.
         gaps.rev().for_each(|gap| ms = if covers(gap, ms) { gap.after_ms } else { ms });
@@ -177,8 +185,9 @@ impl Backup {
         // A running cluster deletes what leaves its window meanwhile.
         let Manifest { oldest, since_ms, .. } = self.latest().await?.ok_or_else(incomplete)?;
         walk.faults.retain(|_, sequence| *sequence >= oldest);
-        walk.gaps
-            .retain(|gap| gap.moments.iter().any(|moments| moments.before_ms.is_none_or(|ms| ms > since_ms)));
+        walk.gaps.retain(|gap| {
+            gap.moments.iter().any(|moments| moments.before_ms.is_none_or(|ms| ms > since_ms))
+        });
         if oldest > latest.sequence {
             walk.gaps.clear();
             walk.last.clear();
@@ -211,7 +220,8 @@ impl Verified {
 
 impl Walk<'_> {
     async fn take(&mut self, manifest: Manifest) -> BackupResult<()> {
-        let chains = manifest.groups.iter().filter_map(|group| Some((group.group, group.chain.as_ref()?)));
+        let chains =
+            manifest.groups.iter().filter_map(|group| Some((group.group, group.chain.as_ref()?)));
         self.last = self.checker.check(chains.collect()).await?;
         let mut damaged = BTreeMap::new();
         for (group, faults) in &self.last {
@@ -225,14 +235,17 @@ impl Walk<'_> {
         let skipped = self.skipped.take();
         if let Some(error) = skipped.as_ref().filter(|_| !continues(&manifest, previous)) {
             let mut gap = loss("", previous.through_ms, error);
-            gap.moments.iter_mut().for_each(|moments| moments.before_ms = Some(manifest.finished_ms));
+            gap.moments
+                .iter_mut()
+                .for_each(|moments| moments.before_ms = Some(manifest.finished_ms));
             self.gaps.push(gap);
         }
         for gap in open_gaps(&mut self.gaps, &LOSSES) {
             gap.before_ms =
                 damaged.remove(gap.topic.as_str()).map_or(Some(manifest.finished_ms), |_| None);
         }
-        self.gaps.extend(damaged.iter().map(|(topic, error)| loss(topic, previous.through_ms, error)));
+        self.gaps
+            .extend(damaged.iter().map(|(topic, error)| loss(topic, previous.through_ms, error)));
         match previous.sequence {
             0 => self
                 .gaps
@@ -263,7 +276,8 @@ impl Walk<'_> {
             verified
                 .damaged
                 .extend(chain.filter(|_| !parts.is_empty()).map(|chain| (group, chain.number)));
-            let suspects = segments.iter().map(|(segment, _)| Suspect { group, segment: segment.encode() });
+            let suspects =
+                segments.iter().map(|(segment, _)| Suspect { group, segment: segment.encode() });
             verified.suspects.extend(suspects);
         }
         verified

@@ -132,7 +132,7 @@ pub enum RouteError {
 }
 
 impl ReplicaHost {
-    /// Does nothing yet; see [`start`](Self::start).
+    /// The host opens no replica before [`start`](Self::start).
     pub fn new(node_ctx: NodeContext, cluster_id: ClusterId) -> Arc<Self> {
         let liveness = Liveness::new(LivenessParts {
             me: node_ctx.me,

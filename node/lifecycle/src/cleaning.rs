@@ -54,7 +54,7 @@ impl Job for Cleaning {
             let Err(error) = result else { continue };
             let group = partition.group();
             tracing::debug!(%group, %error, "the cleaner has stopped");
-            if error.is_fault() && first_fault.is_none() {
+            if error.is_fault() && partition.leads() && first_fault.is_none() {
                 first_fault =
                     Some(format!("{}: {error}", group_name(&lifecycle.host.metadata(), group)));
             }

@@ -131,9 +131,9 @@ impl ReplicaScrub<'_> {
         let view = partition.view();
         let lifecycle = self.lifecycle;
         let members = self.replica.raft().status().members;
-        let others = members
-            .values()
-            .filter(|node| **node != lifecycle.host.me() && lifecycle.host.liveness().is_alive(**node));
+        let others = members.values().filter(|node| {
+            **node != lifecycle.host.me() && lifecycle.host.liveness().is_alive(**node)
+        });
         let links = Vec::from_iter(others.filter_map(|other| lifecycle.host.peer(*other)));
         let offset = view.high_watermark;
         let request = pb::OffsetRequest {

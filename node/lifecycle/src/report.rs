@@ -71,8 +71,9 @@ impl Lifecycle {
 
     /// Calls [`own_report`](Self::own_report) on all live nodes.
     pub async fn survey(&self, verify: Option<&str>) -> IntegritySurvey {
-        let mut members =
-            Vec::from_iter(self.host.metadata().members().map(|(uuid, member)| (member.label.0, uuid)));
+        let mut members = Vec::from_iter(
+            self.host.metadata().members().map(|(uuid, member)| (member.label.0, uuid)),
+        );
         members.sort_unstable();
         let answers = members.into_iter().map(|(id, uuid)| async move {
             let verify = verify.map(str::to_owned);
@@ -131,8 +132,9 @@ impl IntegritySurvey {
     pub fn hiding(&self, id: u64, request: &Erase) -> (usize, bool) {
         let answers = || self.0.iter().flat_map(|(_, _, answer)| answer);
         let replicas = || answers().flat_map(|answer| replicas_of(answer, request));
-        let hidden =
-            BTreeSet::from_iter(replicas().filter(|replica| replica.hidden_id >= id).map(|replica| replica.partition));
+        let hidden = BTreeSet::from_iter(
+            replicas().filter(|replica| replica.hidden_id >= id).map(|replica| replica.partition),
+        );
         let all_hide = answers().all(|answer| answer.erasure_id >= id)
             && replicas().all(|replica| replica.hidden_id >= id || !replica.is_open);
         ((0..request.partitions).len() - hidden.len(), all_hide)
@@ -141,9 +143,20 @@ impl IntegritySurvey {
     pub fn describe(&self, metadata: &MetadataState) -> v1::DescribeIntegrityResponse {
         let erasures = metadata.erasures().iter();
         v1::DescribeIntegrityResponse {
-            nodes: self.0.iter().filter_map(|(_, _, answer)| answer.as_ref()?.node.clone()).collect(),
-            missing: self.0.iter().filter(|(_, _, answer)| answer.is_none()).map(|(id, ..)| *id).collect(),
-            erasures: erasures.map(|(id, erasure)| self.describe_erasure(metadata, *id, erasure)).collect(),
+            nodes: self
+                .0
+                .iter()
+                .filter_map(|(_, _, answer)| answer.as_ref()?.node.clone())
+                .collect(),
+            missing: self
+                .0
+                .iter()
+                .filter(|(_, _, answer)| answer.is_none())
+                .map(|(id, ..)| *id)
+                .collect(),
+            erasures: erasures
+                .map(|(id, erasure)| self.describe_erasure(metadata, *id, erasure))
+                .collect(),
         }
     }
 
@@ -154,7 +167,8 @@ impl IntegritySurvey {
         erasure: &Erasure,
     ) -> v1::Erasure {
         let Erasure { request, swept, done_ms, .. } = erasure;
-        let missing = self.0.iter().filter(|(_, uuid, _)| done_ms.is_none() && !swept.contains(uuid));
+        let missing =
+            self.0.iter().filter(|(_, uuid, _)| done_ms.is_none() && !swept.contains(uuid));
         let missing = missing.map(|(node, _, answer)| match answer {
             Some(answer) => format!("node {node} {}", what_is_missing(answer, id, request)),
             None => format!("node {node} does not answer"),
@@ -176,17 +190,18 @@ fn replicas_of<'a>(
     request: &Erase,
 ) -> impl Iterator<Item = &'a pb::ErasingReplica> {
     let topic_id = request.topic_id.0.as_bytes();
-    answer
-        .replicas
-        .iter()
-        .filter(move |replica| replica.topic_id == topic_id[..] && replica.partition < request.partitions)
+    answer.replicas.iter().filter(move |replica| {
+        replica.topic_id == topic_id[..] && replica.partition < request.partitions
+    })
 }
 
 fn what_is_missing(answer: &pb::SurveyIntegrityResponse, id: u64, request: &Erase) -> String {
-    let stored = Vec::from_iter(replicas_of(answer, request).filter(|replica| replica.removed_id < id));
+    let stored =
+        Vec::from_iter(replicas_of(answer, request).filter(|replica| replica.removed_id < id));
     let because =
         |why: &Option<String>| why.as_ref().map_or(String::new(), |why| format!(": {why}"));
-    let Some(worst) = stored.iter().min_by_key(|replica| (replica.hidden_id >= id, replica.failure.is_none()))
+    let Some(worst) =
+        stored.iter().min_by_key(|replica| (replica.hidden_id >= id, replica.failure.is_none()))
     else {
         return format!("has not swept its files{}", because(&answer.sweep_failure));
     };

@@ -312,7 +312,7 @@ impl Liveness {
     }
 
     /// The number of live peers.
-    pub fn alive_peers(&self) -> usize {
+    pub(crate) fn alive_peers(&self) -> usize {
         let now = self.now_ms();
         let watched = self.watched.lock();
         watched.values().filter(|peer| peer.opinion.state(now) != Opinion::Dead).count()

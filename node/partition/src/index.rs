@@ -92,7 +92,7 @@ impl OffsetIndex {
 
     /// The record that contains `offset` and the following ones, until their payloads reach
     /// `payload_bytes_max`. Empty if no record contains it.
-    pub async fn run_from(
+    pub(crate) async fn run_from(
         self: &Arc<Self>,
         reader: WorkClass,
         offset: u64,
@@ -111,7 +111,7 @@ impl OffsetIndex {
     }
 
     /// The record that holds `offset`, if it is among those in memory.
-    pub fn recent_at(&self, offset: u64) -> Option<Arc<IndexRecord>> {
+    pub(crate) fn recent_at(&self, offset: u64) -> Option<Arc<IndexRecord>> {
         self.recent_run(offset, 1)?.into_iter().next()
     }
 

@@ -49,9 +49,9 @@ pub struct PartitionShared {
     pub view: watch::Sender<PartitionView>,
     /// Signalled when the log start moves, so that openraft adopts the checkpoint there as its
     /// snapshot.
-    pub start_moved: Notify,
+    pub(crate) start_moved: Notify,
     /// Signalled while there are records whose keys are not indexed.
-    pub keys_behind: Notify,
+    pub(crate) keys_behind: Notify,
 }
 
 /// The state machine of one partition replica.

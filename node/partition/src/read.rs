@@ -321,7 +321,7 @@ impl BatchReader {
 
     /// Binary search for the first offset in `start..end` whose entry satisfies `reached`. The
     /// predicate must be monotonic: once true, true for all later entries.
-    pub async fn first_entry_where(
+    pub(crate) async fn first_entry_where(
         &self,
         mut start: u64,
         end: u64,

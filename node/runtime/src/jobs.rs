@@ -55,8 +55,9 @@ pub struct Jobs {
 /// A job whose last tick has failed.
 struct Failure {
     error: String,
-    /// The end of the first of the failed ticks in a row.
-    since: Instant,
+    /// The ends of the first and the last of the failed ticks in a row.
+    first: Instant,
+    last: Instant,
 }
 
 impl Pause {
@@ -101,7 +102,7 @@ impl Jobs {
         let failures = self.failures.lock();
         failures
             .iter()
-            .filter(|(_, failure)| failure.since.elapsed() >= limits::JOB_FAILING_AFTER)
+            .filter(|(_, failure)| failure.last - failure.first >= limits::JOB_FAILING_AFTER)
             .map(|(name, failure)| format!("{name} ({})", failure.error))
             .collect()
     }
@@ -125,22 +126,19 @@ impl Jobs {
             }
             self.record(name, error);
             let Pause { min, max } = job.pause();
-            if min.is_zero() {
-                // A job that is due again at once must not starve the other tasks.
-                tokio::task::consume_budget().await;
-            } else {
+            if !min.is_zero() {
                 sleep(min).await;
             }
-            if max > min {
-                let _may_time_out = timeout(max - min, job.wakeup()).await;
-            }
+            // Also without time left, since the next tick serves a wakeup that has come meanwhile.
+            let _may_time_out = timeout(max.saturating_sub(min), job.wakeup()).await;
         }
     }
 
     fn record(&self, name: &'static str, error: Option<String>) {
         let mut failures = self.failures.lock();
-        let since = failures.remove(name).map_or_else(Instant::now, |earlier| earlier.since);
-        failures.extend(error.map(|error| (name, Failure { error, since })));
+        let last = Instant::now();
+        let first = failures.remove(name).map_or(last, |earlier| earlier.first);
+        failures.extend(error.map(|error| (name, Failure { error, first, last })));
     }
 }
 
@@ -213,6 +211,14 @@ mod tests {
         jobs.stop.cancel();
         assert_eq!(ticks_after(&probe, 60).await, 1);
         assert_eq!(Arc::strong_count(&probe), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_failure_and_a_long_pause_do_not_make_a_failing_job() {
+        let (jobs, _probe) = started();
+        jobs.record("idle", Some("no leader".to_owned()));
+        sleep(2 * limits::JOB_FAILING_AFTER).await;
+        assert!(jobs.failing().is_empty());
     }
 
     #[tokio::test(start_paused = true)]

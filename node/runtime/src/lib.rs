@@ -5,7 +5,8 @@
 //! - [`mod@env`]: time, randomness, sockets and disk, which a simulation replaces.
 //! - [`metrics`], [`http`]: the metrics, and the HTTP port for them and for health checks.
 //! - [`admission`]: holds bulk work back for latency targets. [`memory`]: how many replicas fit.
-//! - [`jobs`]: runs the background jobs. [`run_queue`]: the order in which the tasks of Raft groups run.
+//! - [`jobs`]: runs the background jobs.
+//! - [`run_queue`]: the order in which the tasks of Raft groups run.
 //! - [`telemetry`]: logging and the panic hook. [`signals`]: Unix signals.
 //! - [`version`]: the build's version and feature levels.
 

@@ -56,17 +56,23 @@ impl Engine {
         };
         match &rule.kind {
             Kind::Route | Kind::Webhook(_) => Ok(self.emit(Draft::reshaped(rule, input)?)?),
-            Kind::OncePer { window_ms } => keyed(&|engine, selected| engine.once_per(selected, *window_ms)),
+            Kind::OncePer { window_ms } => {
+                keyed(&|engine, selected| engine.once_per(selected, *window_ms))
+            }
             Kind::Window { length_ms, fold } => {
                 keyed(&|engine, selected| engine.window(selected, *length_ms, fold))
             }
-            Kind::Threshold { fold, when } => keyed(&|engine, selected| engine.threshold(selected, fold, when)),
+            Kind::Threshold { fold, when } => {
+                keyed(&|engine, selected| engine.threshold(selected, fold, when))
+            }
             Kind::Match { parts, within_ms } => {
                 let mut is_undecided = false;
                 for (name, filter) in parts {
                     match holds(name, filter)? {
                         Some(true) => {
-                            return keyed(&|engine, selected| engine.part(selected, name, parts, *within_ms));
+                            return keyed(&|engine, selected| {
+                                engine.part(selected, name, parts, *within_ms)
+                            });
                         }
                         decided => is_undecided |= decided.is_none(),
                     }
@@ -76,9 +82,9 @@ impl Engine {
             }
             Kind::Expect { after, expect, within_ms } => {
                 match (holds("after", after)?, holds("expect", expect)?) {
-                    (Some(true), meets) => {
-                        keyed(&|engine, selected| engine.open(selected, *within_ms, meets == Some(true)))
-                    }
+                    (Some(true), meets) => keyed(&|engine, selected| {
+                        engine.open(selected, *within_ms, meets == Some(true))
+                    }),
                     (_, Some(true)) => keyed(&Engine::meet),
                     (opens, meets) => {
                         self.progress.counts.undecided += u64::from(opens.and(meets).is_none());
@@ -189,7 +195,8 @@ impl Engine {
         let Keyed { rule, input, key, time_ms } = keyed;
         let mut found: BTreeMap<String, (i64, Json)> = self.get(key).unwrap_or_default();
         // A state has one original for each of its parts, in their order.
-        let packed = self.store.get(key).map(|entry| entry.originals.into_owned()).unwrap_or_default();
+        let packed =
+            self.store.get(key).map(|entry| entry.originals.into_owned()).unwrap_or_default();
         let mut by_part = BTreeMap::from_iter(found.keys().cloned().zip(unpack(&packed)));
         let original = originals::of_input(rule, input);
         by_part.insert(name.to_owned(), &original);
@@ -278,7 +285,8 @@ impl Engine {
     fn transition(&mut self, keyed: Keyed<'_, '_>, machine: &Machine, to: &str) -> Step {
         let Keyed { rule, input, key, .. } = keyed;
         let from: Option<String> = self.get(key);
-        let allowed = from.as_ref().and_then(|state| machine.next.get(state)).unwrap_or(&machine.first);
+        let allowed =
+            from.as_ref().and_then(|state| machine.next.get(state)).unwrap_or(&machine.first);
         if !allowed.contains(to) {
             let state = json!({ "from": from, "to": to });
             self.emit(Draft::of_state(rule, (key, &state), input.event, Cause::of(input))?)?;

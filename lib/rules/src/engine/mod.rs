@@ -164,7 +164,11 @@ impl Engine {
         {
             return Ok(());
         }
-        match rule.filter.as_ref().map_or(Ok(Some(true)), |filter| decide("where", filter, event))? {
+        match rule
+            .filter
+            .as_ref()
+            .map_or(Ok(Some(true)), |filter| decide("where", filter, event))?
+        {
             Some(true) => self.step(&rule, input, time_ms),
             decided => {
                 self.progress.counts.undecided += u64::from(decided.is_none());
@@ -213,7 +217,9 @@ impl Engine {
         // The origin and the reason must arrive, whatever the event's size.
         if is_too_large {
             (record.key, record.value) = (None, Some("null".into()));
-            record.headers.retain(|header| header.value.as_ref().is_some_and(|value| value.len() <= 600));
+            record
+                .headers
+                .retain(|header| header.value.as_ref().is_some_and(|value| value.len() <= 600));
         }
         record.key.get_or_insert_with(|| format!("{id:032x}").into());
         self.outputs.push(record);

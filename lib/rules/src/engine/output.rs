@@ -77,7 +77,9 @@ impl Draft {
         // This lists attributes that the original lacks, and that the output may have.
         record.headers.retain(|header| header.name != "quipu_ce_null");
         // These are about the key's version in the input's topic.
-        record.headers.retain(|header| !is_condition(&header.name) && header.name != PREVIOUS_VERSION);
+        record
+            .headers
+            .retain(|header| !is_condition(&header.name) && header.name != PREVIOUS_VERSION);
         Draft { record, cause: Cause::of(input) }
     }
 

@@ -74,7 +74,8 @@ impl Store {
 
     /// Sets or removes an entry, as a change to commit.
     pub(crate) fn set(&mut self, key: &[u8], entry: Option<Entry<'_>>) {
-        let originals = entry.as_ref().map(|entry| &*entry.originals).filter(|packed| !packed.is_empty());
+        let originals =
+            entry.as_ref().map(|entry| &*entry.originals).filter(|packed| !packed.is_empty());
         let is_of_others = originals.is_some_and(|originals| {
             let old = self.find(key).map(|at| self.slots[at as usize].entry());
             old.is_some_and(|old| old.is_none_or(|old| old.originals != originals))
@@ -138,7 +139,8 @@ impl Store {
     fn write(&mut self, key: &[u8], entry: Option<Entry<'_>>) -> (u32, usize) {
         let at = self.find(key).unwrap_or_else(|| self.insert(key));
         let slot = &mut self.slots[at as usize];
-        let (due_ms, value) = entry.as_ref().map_or((NEVER, &[][..]), |entry| (entry.due_ms, &entry.value));
+        let (due_ms, value) =
+            entry.as_ref().map_or((NEVER, &[][..]), |entry| (entry.due_ms, &entry.value));
         if due_ms != slot.due_ms {
             self.timers.remove(&(slot.due_ms, at));
             self.timers.extend((due_ms != NEVER).then_some((due_ms, at)));
@@ -157,7 +159,8 @@ impl Store {
         let key_bytes = key.len().try_into().expect("it was in a record");
         let slot = Slot { key_bytes, due_ms: NEVER, is_removed: true, ..Slot::default() };
         let at = self.slots.insert(slot).try_into().expect("the memory ends before the numbers");
-        self.by_key.insert_unique(xxh3_64(key), at, |other| xxh3_64(self.slots[*other as usize].key()));
+        self.by_key
+            .insert_unique(xxh3_64(key), at, |other| xxh3_64(self.slots[*other as usize].key()));
         self.removed_count += 1;
         at
     }

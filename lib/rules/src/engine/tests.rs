@@ -47,7 +47,10 @@ fn play(rule: &str, events: &[&str]) -> Vec<String> {
 
         outputs.append(&mut engine.outputs);
         engine.store.take_changes(|key, entry, _| {
-            stored.insert(key.to_vec(), entry.map(|entry| (entry.due_ms, entry.value.into_owned().into())));
+            stored.insert(
+                key.to_vec(),
+                entry.map(|entry| (entry.due_ms, entry.value.into_owned().into())),
+            );
         });
         engine = new(engine.progress);
         for (key, entry) in stored.clone() {

@@ -86,12 +86,14 @@ impl Task<'_> {
             }
         } else if self.erasure_id.is_some() && erased.key_count() > 0 {
             let topic = self.context.rules.state_topic();
-            let is_unreached =
-                |original: &[u8]| erased.has_original(original) && !erased.has_copies(&topic, original);
+            let is_unreached = |original: &[u8]| {
+                erased.has_original(original) && !erased.has_copies(&topic, original)
+            };
             let unreached = BTreeSet::from_iter(self.engine.erased_states(is_unreached));
             let mut late = Vec::new();
             for key in self.engine.erased_states(|original| erased.has_original(original)) {
-                let is_late = overtaking.as_ref().is_none_or(|hashes| hashes.contains(&xxh3_64(&key)));
+                let is_late =
+                    overtaking.as_ref().is_none_or(|hashes| hashes.contains(&xxh3_64(&key)));
                 if is_late || unreached.contains(&key) || !self.engine.store.forget(&key) {
                     self.engine.store.set(&key, None);
                     self.collect(inputs).await?;

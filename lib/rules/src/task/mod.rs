@@ -169,7 +169,8 @@ impl Task<'_> {
         for TopicPartition { topic, partition } in partitions {
             let lineage = &topics.get(&topic).lineage;
             let group_offset = offset_in(&committed, &topic, partition);
-            let is_own = |offset: &u64| !checkpoint.is_of_deleted(&lineages, lineage, (partition, *offset));
+            let is_own =
+                |offset: &u64| !checkpoint.is_of_deleted(&lineages, lineage, (partition, *offset));
             let offset = match checkpoint.resume(lineage, partition, group_offset.filter(is_own)) {
                 Resume::Start => {
                     let start = client.list_offsets(&topic, partition, context.start(rule)).await?;
@@ -206,7 +207,8 @@ impl Task<'_> {
             Box::pin(client.groups().reset(&rule.group, ahead)).await?;
         }
         let engine = Engine::new(rule.clone(), checkpoint.progress, topics.limits(rule), id_seed);
-        let counts = rule.outputs().into_iter().map(|topic| topics.get(topic).partition_count as usize);
+        let counts =
+            rule.outputs().into_iter().map(|topic| topics.get(topic).partition_count as usize);
         let mut task = Task {
             context,
             key,
@@ -261,11 +263,15 @@ impl Task<'_> {
                 let due_ms =
                     record.header(DUE).and_then(|bytes| str::from_utf8(bytes).ok()?.parse().ok());
                 let due_ms = due_ms.unwrap_or(NEVER);
-                let headers = record.headers.iter().filter(|header| is_by_value && header.name == COPY_OF);
+                let headers =
+                    record.headers.iter().filter(|header| is_by_value && header.name == COPY_OF);
                 let originals = headers.map(|header| header.value.as_deref().unwrap_or_default());
                 let originals = originals::pack(originals).into();
-                let entry =
-                    record.value.as_deref().map(|value| Entry { due_ms, value: value.into(), originals });
+                let entry = record.value.as_deref().map(|value| Entry {
+                    due_ms,
+                    value: value.into(),
+                    originals,
+                });
                 self.engine.store.restore(key, entry);
             }
             offset = fetched.next_offset;
@@ -303,7 +309,8 @@ impl Task<'_> {
                 // A topic with unique ids places a record without a key by its id.
                 let id = record.headers.iter().find(|header| header.name == names::ID);
                 let by = record.key.as_ref().or(id.and_then(|id| id.value.as_ref()));
-                let partition = client.partition_of_key(&record.topic, by.map_or(&[], |bytes| bytes));
+                let partition =
+                    client.partition_of_key(&record.topic, by.map_or(&[], |bytes| bytes));
                 self.outputs.partitions.insert((record.topic.clone(), Box::pin(partition).await?));
             }
             self.outputs.bytes += size_bytes(&record);
@@ -333,7 +340,9 @@ impl Task<'_> {
     /// The positions that the rule's group does not have yet.
     fn moved(&self, inputs: &Inputs) -> Vec<GroupOffset> {
         let mut moved = inputs.positions();
-        moved.retain(|position| offset_in(&self.committed, &position.topic, position.partition) != Some(position.offset));
+        moved.retain(|position| {
+            offset_in(&self.committed, &position.topic, position.partition) != Some(position.offset)
+        });
         moved
     }
 

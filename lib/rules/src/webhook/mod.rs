@@ -366,7 +366,8 @@ fn body(rule: &Rule, input: Input<'_, '_>, id: u128) -> Result<Option<String>, S
         draft.set("ce_time", quipu_event::rfc3339(draft.record.timestamp_ms));
     }
     let is_text = |text: &str| !text.is_empty() && !text.contains(char::is_control);
-    if let Some(key) = draft.record.key.clone().filter(|key| str::from_utf8(key).is_ok_and(is_text)) {
+    if let Some(key) = draft.record.key.clone().filter(|key| str::from_utf8(key).is_ok_and(is_text))
+    {
         draft.set("ce_partitionkey", key);
     }
     let output = draft.finish(rule, rule.output.event_type.as_ref(), id, "");
@@ -417,7 +418,8 @@ fn text(error: reqwest::Error) -> String {
         return "no answer in time".to_owned();
     }
     let error = error.without_url();
-    let causes = std::iter::successors(Some(&error as &dyn std::error::Error), |cause| cause.source());
+    let causes =
+        std::iter::successors(Some(&error as &dyn std::error::Error), |cause| cause.source());
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();
     match cause.contains("UnknownIssuer") {
         true => format!("{cause}; SSL_CERT_FILE names a file with the authorities to trust"),

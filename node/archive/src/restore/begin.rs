@@ -56,7 +56,10 @@ impl Restorer<'_> {
                 plan: name.clone(),
                 request: asked.identity(),
                 summary: checked.summary.encode_to_vec().into(),
-                topic: topics.first().filter(|_| !asked.request.topic.is_empty()).map(|(create, _)| create.id),
+                topic: topics
+                    .first()
+                    .filter(|_| !asked.request.topic.is_empty())
+                    .map(|(create, _)| create.id),
             };
             let begin = RestoreCommand::Begin {
                 restore,
@@ -151,7 +154,9 @@ impl Restorer<'_> {
         let own = self.host.metadata();
         let mut creations = Vec::new();
         let mut notes = Vec::new();
-        let edits = Vec::from_iter(asked.options.configs.iter().map(|(key, value)| Edit::parse(key, value)));
+        let edits = Vec::from_iter(
+            asked.options.configs.iter().map(|(key, value)| Edit::parse(key, value)),
+        );
         let parse = |name: &str| name.parse::<TopicName>().map_err(refused);
         for topic in &plan.topics {
             let old_name = parse(&topic.topic)?;

@@ -39,7 +39,8 @@ impl Restorer<'_> {
         let mut checked_at = None;
         loop {
             let metadata = self.backups.linearizable_metadata().await?;
-            let Some(running) = metadata.restores().running.as_ref().filter(|restore| restore.plan == name)
+            let Some(running) =
+                metadata.restores().running.as_ref().filter(|restore| restore.plan == name)
             else {
                 return Ok(());
             };
@@ -81,8 +82,9 @@ impl Restorer<'_> {
             checked?;
         }
         let waiting = topics.iter().flat_map(|(name, topic)| {
-            let erasures =
-                metadata.open_erasures().filter(|(_, erasure)| erasure.request.topic_id == topic.id);
+            let erasures = metadata
+                .open_erasures()
+                .filter(|(_, erasure)| erasure.request.topic_id == topic.id);
             let erasure_id = erasures.last().map_or(0, |(id, _)| id);
             let marks = topic.partitions.iter().map(|group| survey.marks.get(&group.0));
             marks.enumerate().filter_map(move |(number, mark)| {
@@ -111,14 +113,18 @@ impl Restorer<'_> {
             predecessors =
                 Vec::<ClusterId>::from_iter(older.backup().predecessors().chain([source]));
         }
-        let erased =
-            plan.topics.iter().filter(|topic| topic.erasures.len() + topic.erasures_by_name.len() > 0);
+        let erased = plan
+            .topics
+            .iter()
+            .filter(|topic| topic.erasures.len() + topic.erasures_by_name.len() > 0);
         let finish = RestoreCommand::Finish {
             plan: name.to_owned(),
             summary: RestoreProgress { done: true, ..summary.clone() }.encode_to_vec().into(),
             ends: ends.values().cloned().collect(),
             swept: erased
-                .filter_map(|topic| Some(topics.get(&topic.new_name.parse::<TopicName>().ok()?)?.id))
+                .filter_map(|topic| {
+                    Some(topics.get(&topic.new_name.parse::<TopicName>().ok()?)?.id)
+                })
                 .collect(),
             predecessors,
             time_ms: self.host.clock().now_ms(),
@@ -166,11 +172,12 @@ impl Restorer<'_> {
         }
         let commits = Vec::from_iter(commits_of(plan));
         summary.notes.extend(self.commit_all(commits, ends, GroupCommand::Restore).await?);
-        let keys =
-            plan.idempotency_keys.iter().flat_map(|encoded| match GroupCommand::decode(encoded.clone()) {
+        let keys = plan.idempotency_keys.iter().flat_map(|encoded| {
+            match GroupCommand::decode(encoded.clone()) {
                 Ok(GroupCommand::Transactions { commands, .. }) => commands,
                 _ => Vec::new(),
-            });
+            }
+        });
         let keys = keys.map(|command| async move {
             self.backups
                 .coordinators

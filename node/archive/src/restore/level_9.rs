@@ -29,7 +29,8 @@ impl Restorer<'_> {
         };
         let mut progress = RestoreProgress { takes_over: false, ..checked.summary.clone() };
         for (create, _) in self.topics_to_create(asked, &checked, &name)?.0 {
-            let known = self.host.metadata().topics().get(&create.name).map(|topic| topic.config.clone());
+            let known =
+                self.host.metadata().topics().get(&create.name).map(|topic| topic.config.clone());
             if known.is_none_or(|known| known.restored_from() != create.config.restored_from()) {
                 self.backups.propose_expecting(MetadataCommand::CreateTopic(create)).await?;
             }

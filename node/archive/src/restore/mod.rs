@@ -53,7 +53,14 @@ struct Asked {
 
 /// Goes on with the restore of an earlier leader, and with a recovery.
 pub(super) struct Resumer {
-    pub(super) backups: Arc<Backups>,
+    backups: Arc<Backups>,
+    started: Instant,
+}
+
+impl Resumer {
+    pub(super) fn new(backups: &Arc<Backups>) -> Self {
+        Self { backups: backups.clone(), started: Instant::now() }
+    }
 }
 
 impl Job for Resumer {
@@ -72,7 +79,11 @@ impl Job for Resumer {
             .filter(|_| backups.host.leads_metadata());
         let Some(restore) = running else { return Ok(()) };
         if restore.plan.is_empty() {
-            Box::pin(backups.restorer().finish_recovery()).await?;
+            let finished = Box::pin(backups.restorer().finish_recovery()).await;
+            // A recovered node waits for its partitions' elections at first.
+            if self.started.elapsed() >= limits::OPEN_AT_START_MAX {
+                finished?;
+            }
         } else if let Ok(call) = RestoreWithRequest::decode(restore.request)
             && !backups.restores.is_busy()
         {
@@ -185,10 +196,12 @@ impl Restorer<'_> {
                     sleep(limits::RESTORE_POLL).await;
                 }
             };
+            let restoring =
+                Box::pin(backups.restorer().run_restore(&asked, only_resumes, &progress));
             let result = tokio::select! {
                 biased;
                 () = abandoned => Err(failed("it no longer leads the restore")),
-                result = Box::pin(backups.restorer().run_restore(&asked, only_resumes, &progress)) => result,
+                result = restoring => result,
             };
             drop(progress.send_replace(result));
         });

@@ -223,8 +223,8 @@ impl Seed<'_> {
         state.replace_members(self.members.clone());
         self.open.extend(state.open_transactions().iter().map(|open| open.transaction.clone()));
         self.term = applied.term;
-        let snapshot =
-            sealed.map_or_else(|| state.checkpoint(), |sealed| sealed.snapshot(&state.checkpoint()));
+        let snapshot = sealed
+            .map_or_else(|| state.checkpoint(), |sealed| sealed.snapshot(&state.checkpoint()));
         let group = self.replica.group;
         let engine = self.host.engine().clone();
         let limits = self.config.checkpoint_list;

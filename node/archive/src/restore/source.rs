@@ -61,8 +61,9 @@ impl Restorer<'_> {
         let urls = BTreeMap::from_iter(sources_of(&latest));
         let folders =
             folders.into_iter().chain(metadata.backup().predecessors()).chain([source.folder]);
-        let folders =
-            folders.map(|folder| (folder, urls.get(&folder).copied().unwrap_or(url).to_owned())).collect();
+        let folders = folders
+            .map(|folder| (folder, urls.get(&folder).copied().unwrap_or(url).to_owned()))
+            .collect();
         let is_shared = own.settings().object_store().is_none() || is_own_store(&own, url);
         let cluster = cluster_of(&latest, source.folder);
         let mut summary = summary_of(&plan, cluster);
@@ -134,7 +135,8 @@ impl Restorer<'_> {
             if let Some(latest) = latest.as_ref().filter(|_| backup.folder == own) {
                 since_ms = latest.since_ms;
             }
-            let is_whole = |manifest: &Manifest| through_ms(manifest).is_some() && has_topic(manifest, topic);
+            let is_whole =
+                |manifest: &Manifest| through_ms(manifest).is_some() && has_topic(manifest, topic);
             match latest.filter(is_whole) {
                 Some(latest) if backup.folder == own && !topic.is_empty() => {
                     return Ok((backup, latest));

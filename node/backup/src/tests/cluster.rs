@@ -98,7 +98,8 @@ impl Cluster {
         self.apply(MetadataCommand::DeleteTopic { name: name(topic), id });
         let time_ms = self.now_ms;
         self.deletions.push(Deletion { topic: topic.to_owned(), time_ms });
-        let gone = self.metadata.groups()[&group].retiring.iter().map(|replica| replica.id).collect();
+        let gone =
+            self.metadata.groups()[&group].retiring.iter().map(|replica| replica.id).collect();
         self.apply(MetadataCommand::ReplicasSettled { group, gone });
         time_ms
     }

@@ -2,7 +2,7 @@
 //! state, stored as a full snapshot and recovered by replaying the log after it.
 //!
 //! Not here: the meaning of the commands (`node_core::groups`, `node_core::metadata`), and the code
-//! that proposes them (`cluster_node/metadata.rs`, `cluster_node/coordinators.rs`).
+//! that proposes them (`node/cluster/src/metadata.rs`, `node/coordinator`).
 
 #[cfg(test)]
 mod tests;

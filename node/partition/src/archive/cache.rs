@@ -66,7 +66,7 @@ impl Default for Cache {
 
 impl Archive {
     /// `None` unless it is in memory.
-    pub fn cached_index(&self, segment: &RemoteSegment) -> Option<Arc<SegmentIndex>> {
+    pub(crate) fn cached_index(&self, segment: &RemoteSegment) -> Option<Arc<SegmentIndex>> {
         match self.cache.slots.lock().by_key.get(&(segment.name, INDEXES))?.fetch.peek()? {
             Ok(Fetched::Index(index)) => Some(index.clone()),
             _ => None,
@@ -132,7 +132,7 @@ impl Archive {
     }
 
     /// Begins to fetch the block that covers `offset`.
-    pub fn prefetch(self: &Arc<Self>, segment: RemoteSegment, offset: u64) {
+    pub(crate) fn prefetch(self: &Arc<Self>, segment: RemoteSegment, offset: u64) {
         let archive = self.clone();
         node_runtime::env::spawn(async move {
             if let Ok(index) = archive.index(&segment).await {

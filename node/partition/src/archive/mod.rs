@@ -190,7 +190,7 @@ impl Archive {
     }
 
     /// Whether a fetch has found this segment missing or damaged since the last call.
-    pub fn take_damaged(&self, segment: SegmentName) -> bool {
+    pub(crate) fn take_damaged(&self, segment: SegmentName) -> bool {
         self.damaged.lock().remove(&segment)
     }
 
@@ -209,7 +209,7 @@ impl Archive {
     }
 
     /// Asks for a round, and waits until the entry at `index` is purgeable.
-    pub async fn hurry(&self, group: GroupId, index: u64, deadline: Instant) {
+    pub(crate) async fn hurry(&self, group: GroupId, index: u64, deadline: Instant) {
         let mut progress = self.progress.subscribe();
         while self.purgeable_end(group) <= index && self.check_up().is_ok() {
             self.round_wanted.notify_one();

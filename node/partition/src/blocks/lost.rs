@@ -39,7 +39,7 @@ impl LostSegments {
     }
 
     /// The one that has waited longest for its check, which it then gets again after a pause.
-    pub fn next_due(&mut self) -> Option<RemoteSegment> {
+    pub(crate) fn next_due(&mut self) -> Option<RemoteSegment> {
         let (segment, due) = self.segments.values_mut().min_by_key(|(_, due)| *due)?;
         let is_due = *due <= Instant::now();
         is_due.then(|| {

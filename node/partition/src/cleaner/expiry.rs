@@ -48,7 +48,8 @@ impl Cleaner<'_> {
                 let step = CleanStep::Drop { end, dropped_bytes };
                 let generation = self.propose_clean(sealed.generation, step).await?;
                 // That entry has no records, so a waiting pass may keep its checkpoint.
-                let waiting = begun.iter_mut().filter(|begun| begun.generation == sealed.generation);
+                let waiting =
+                    begun.iter_mut().filter(|begun| begun.generation == sealed.generation);
                 waiting.for_each(|begun| begun.generation = generation);
             }
         }
@@ -61,10 +62,12 @@ impl Cleaner<'_> {
         let view = self.partition.view();
         let Some(sealed) = &view.sealed else { return Ok(()) };
         let is_disk_low = self.partition.context.linearizer.liveness.any_disk_low();
+        let is_tiered = self.partition.config.borrow().is_tiered();
+        let keys_indexed = self.partition.config.borrow().keys_indexed;
         let bounds = PurgeBounds {
             local_retention,
-            needs_space: is_disk_low && self.partition.config.borrow().is_tiered(),
-            keys_indexed: self.partition.config.borrow().keys_indexed,
+            needs_space: is_disk_low && is_tiered,
+            keys_indexed,
             index_end: self
                 .replicated_index()
                 .saturating_add(1)

@@ -57,7 +57,8 @@ impl<'a> Cleaner<'a> {
 
     /// Looks for the first segment that another backup has, whose store may be gone.
     pub async fn probe_foreign(self) {
-        let Some(sealed) = self.partition.view().sealed.filter(|sealed| sealed.remote.is_some()) else {
+        let Some(sealed) = self.partition.view().sealed.filter(|sealed| sealed.remote.is_some())
+        else {
             return;
         };
         let start = sealed.own_end(self.partition.context.archive.folder());

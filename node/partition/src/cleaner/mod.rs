@@ -70,10 +70,13 @@ pub enum CleanError {
 impl CleanError {
     /// Whether the cause lasts until somebody acts, unlike a wait or a change of the leader.
     pub fn is_fault(&self) -> bool {
-        matches!(
-            self,
-            Self::Batch(_) | Self::Store(_) | Self::Object(_) | Self::NoSpace | Self::NoMemory
-        )
+        match self {
+            Self::Batch(error) => !matches!(error, BatchReadError::Closed),
+            Self::Store(_) | Self::Object(_) | Self::NoSpace | Self::NoMemory => true,
+            Self::Read(_) | Self::Raft(_) | Self::Backup | Self::Overtaken | Self::Transfer => {
+                false
+            }
+        }
     }
 }
 
@@ -121,7 +124,12 @@ impl Cleaner<'_> {
 
     /// Whether the last pass has failed too recently for another.
     pub fn is_pausing(self) -> bool {
-        self.partition.cleaner.failure.lock().as_deref().is_some_and(|(_, again)| Instant::now() < *again)
+        self.partition
+            .cleaner
+            .failure
+            .lock()
+            .as_deref()
+            .is_some_and(|(_, again)| Instant::now() < *again)
     }
 
     /// Takes the result of all that the cleaner does for this partition in one turn.

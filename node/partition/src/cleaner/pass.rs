@@ -103,12 +103,12 @@ pub(super) async fn run(
             * limits::REMOTE_SEGMENT_BYTES
                 .max(policy.config.checkpoint_list.bytes.min(u64::from(u32::MAX)));
         let enough = view.bytes_total - view.unsealed_bytes() + bytes;
-        let near = view
-            .checkpoints
-            .iter()
-            .find(|candidate| candidate.bytes_total >= enough && candidate.next_offset > sealed.offsets.end);
-        checkpoint =
-            *near.filter(|candidate| candidate.next_offset < checkpoint.next_offset).unwrap_or(&checkpoint);
+        let near = view.checkpoints.iter().find(|candidate| {
+            candidate.bytes_total >= enough && candidate.next_offset > sealed.offsets.end
+        });
+        checkpoint = *near
+            .filter(|candidate| candidate.next_offset < checkpoint.next_offset)
+            .unwrap_or(&checkpoint);
     } else if !policy.uploads {
         partition.cleaner().check_space(view.unsealed_bytes())?;
     }
@@ -183,8 +183,12 @@ async fn begin(
         None => {
             let index =
                 partition.cleaner().propose_clean(generation, CleanStep::Checkpoint).await?;
-            let made =
-                partition.view().checkpoints.iter().copied().rfind(|checkpoint| checkpoint.position.index == index);
+            let made = partition
+                .view()
+                .checkpoints
+                .iter()
+                .copied()
+                .rfind(|checkpoint| checkpoint.position.index == index);
             Begun {
                 checkpoint: made.ok_or(CleanError::Overtaken)?,
                 generation,
@@ -300,7 +304,8 @@ impl Pass {
                     // A part can end earlier than planned. The map must have no gap.
                     if offset == map.offsets.end && !map.is_full {
                         let added = map.add(batches, end);
-                        added.map_err(|error| BatchReadError::malformed(map.offsets.end, &error))?;
+                        added
+                            .map_err(|error| BatchReadError::malformed(map.offsets.end, &error))?;
                     }
                 }
                 Ok::<_, BatchReadError>(map)
@@ -330,8 +335,9 @@ impl Pass {
                 {
                     return Err(CleanError::Overtaken);
                 }
-                rewriter =
-                    self.step(rewriter, move |rewriter, pointers| rewriter.add_block(&block, pointers)).await?;
+                rewriter = self
+                    .step(rewriter, move |rewriter, pointers| rewriter.add_block(&block, pointers))
+                    .await?;
             }
             rewriter = self.end_segment(rewriter, &placed).await?;
         }
@@ -351,10 +357,12 @@ impl Pass {
             let add = move |rewriter: &mut Rewriter, pointers: &mut BackPointers<'_>| {
                 quipu_batch::split(batches).try_for_each(|batch| {
                     let records = batch.and_then(quipu_batch::records);
-                    let records = records.map_err(|error| BatchReadError::malformed(offset, &error))?;
+                    let records =
+                        records.map_err(|error| BatchReadError::malformed(offset, &error))?;
                     let base = records.header().base_offset;
-                    let entry =
-                        entries[..entries.partition_point(|entry| entry.base_offset <= base)].last();
+                    let entry = entries
+                        [..entries.partition_point(|entry| entry.base_offset <= base)]
+                        .last();
                     rewriter.add_batch(
                         records,
                         entry.ok_or(missing(base))?,

@@ -65,7 +65,8 @@ impl Rewriter {
         Self {
             offset: if result.was_full { sealed.offsets.start } else { sealed.offsets.end },
             frontier: sealed.frontier.clone().or(config.has_proofs().then(Frontier::default)),
-            expired_ms: compaction.map_or(0, |compaction| now_ms.saturating_sub(compaction.delete_retention_ms)),
+            expired_ms: compaction
+                .map_or(0, |compaction| now_ms.saturating_sub(compaction.delete_retention_ms)),
             has_pointers: config.keys_indexed,
             // Retention drops whole blocks, and is as exact as it is without them.
             block_bytes: BLOCK_PLAIN_BYTES.min(checkpoint_bytes),
@@ -152,7 +153,8 @@ impl Rewriter {
             };
             let is_first = self.offset <= header.base_offset;
             let is_overfull = self.building.as_ref().is_some_and(|(builder, _)| {
-                builder.record_count() >= BLOCK_RECORDS_MAX || builder.plain_bytes() >= 2 * WHOLE_APPEND_BYTES
+                builder.record_count() >= BLOCK_RECORDS_MAX
+                    || builder.plain_bytes() >= 2 * WHOLE_APPEND_BYTES
             });
             if is_overfull || (is_first && self.built_quarters() >= Some(4)) {
                 self.end_block()?;
@@ -258,7 +260,9 @@ impl Rewriter {
     }
 
     fn built_quarters(&self) -> Option<usize> {
-        self.building.as_ref().map(|(builder, _)| self.quarters(builder.plain_bytes(), builder.record_count()))
+        self.building
+            .as_ref()
+            .map(|(builder, _)| self.quarters(builder.plain_bytes(), builder.record_count()))
     }
 
     /// A size in quarters of a complete block.

@@ -87,7 +87,9 @@ impl Cleaner<'_> {
         let old_ms = self.partition.context.clock.now_ms().saturating_sub(age_ms);
         self.partition
             .reader
-            .first_entry_where(view.log_start, view.stable_offset, move |entry| entry.time_ms > old_ms)
+            .first_entry_where(view.log_start, view.stable_offset, move |entry| {
+                entry.time_ms > old_ms
+            })
             .await
     }
 

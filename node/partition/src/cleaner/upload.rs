@@ -71,7 +71,8 @@ impl Cleaner<'_> {
     /// Merges the last two segments while they are small and of a similar size. So a record is
     /// uploaded again only when the size of its segment grows by half.
     pub(super) async fn merge_segments(self, retention: Retention) -> Result<(), CleanError> {
-        while let Some(sealed) = self.partition.view().sealed.filter(|sealed| !sealed.offsets.is_empty())
+        while let Some(sealed) =
+            self.partition.view().sealed.filter(|sealed| !sealed.offsets.is_empty())
             && let Placed::Remote(last) =
                 self.partition.reader.placed_at(sealed.offsets.end - 1).await?
             && last.offsets.start > sealed.offsets.start

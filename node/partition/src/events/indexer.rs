@@ -72,7 +72,8 @@ impl Events<'_> {
     }
 
     pub(super) fn log_rebuild(self, lost: &IndexDamageError) {
-        tracing::warn!(group = %self.partition.group(), %lost, "the event index is made again from the log");
+        let group = self.partition.group();
+        tracing::warn!(%group, %lost, "the event index is made again from the log");
     }
 }
 

@@ -19,8 +19,8 @@ pub struct PartitionView {
     /// No record below this offset is in an open transaction.
     pub stable_offset: u64,
     /// No record below this offset is in an atomic append that has no marker yet.
-    pub decided_offset: u64,
-    pub aborted_end: u64,
+    pub(crate) decided_offset: u64,
+    pub(crate) aborted_end: u64,
     pub chain_hash: ChainHash,
     pub bytes_kept: u64,
     pub producers: usize,
@@ -33,11 +33,11 @@ pub struct PartitionView {
     /// The checkpoint list. Retention uses it with the following two fields.
     pub checkpoints: Arc<Vec<CheckpointSummary>>,
     pub bytes_total: u64,
-    pub checkpoint_clock: CheckpointClock,
+    pub(crate) checkpoint_clock: CheckpointClock,
     /// `None` if the partition was never compacted, erased or proved.
     pub sealed: Option<Arc<Sealed>>,
     /// The blocks are those of a snapshot, and newer than the applied entries.
-    pub awaits_entries: bool,
+    pub(crate) awaits_entries: bool,
 }
 
 impl PartitionView {
@@ -53,7 +53,7 @@ impl PartitionView {
     }
 
     /// The part of [`bytes_kept`](Self::bytes_kept) that is in no block.
-    pub fn unsealed_bytes(&self) -> u64 {
+    pub(crate) fn unsealed_bytes(&self) -> u64 {
         self.bytes_kept - self.sealed.as_ref().map_or(0, |sealed| sealed.bytes)
     }
 
@@ -88,7 +88,7 @@ impl PartitionView {
     }
 
     /// Whether records that `earlier` had may have been deleted, hidden or moved.
-    pub fn has_removed_since(&self, earlier: &Self) -> bool {
+    pub(crate) fn has_removed_since(&self, earlier: &Self) -> bool {
         let marks = |view: &Self| (view.log_start, view.sealed.as_ref().map(|it| it.index));
         marks(self) != marks(earlier)
     }

@@ -20,7 +20,7 @@ use node_runtime::limits;
 
 /// Where a read may look for entries.
 #[derive(Clone, Copy)]
-pub enum Tier<'a> {
+pub(crate) enum Tier<'a> {
     Cache,
     /// Also on the disk, which blocks. The `known` index records are not looked up again.
     Disk {
@@ -31,7 +31,7 @@ pub enum Tier<'a> {
 impl Partition {
     /// Reads the batches that contain the first few of the sorted `offsets`. Empty if memory is
     /// short.
-    pub async fn batches_at(
+    pub(crate) async fn batches_at(
         &self,
         offsets: &VecDeque<u64>,
         bytes_max: usize,
@@ -56,7 +56,7 @@ impl Partition {
 
     /// Like [`batches_at`](Self::batches_at), but stops at the first batch that `tier` can't supply
     /// at once.
-    pub fn local_batches_at(
+    pub(crate) fn local_batches_at(
         &self,
         offsets: impl Iterator<Item = u64>,
         tier: Tier<'_>,

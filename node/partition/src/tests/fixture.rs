@@ -131,7 +131,7 @@ impl Fixture {
         let mut tasks = JoinSet::new();
         let (following, indexing) = (partition.clone(), partition.clone());
         tasks.spawn(async move { following.follow_log_start().await });
-        tasks.spawn(async move { indexing.index_events().await });
+        tasks.spawn(async move { indexing.events().index_events().await });
         Self { partition, model: Model::default(), engine, validates: false, host, writer, tasks }
     }
 

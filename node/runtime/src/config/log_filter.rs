@@ -132,10 +132,13 @@ pub fn log_filter(level: &str) -> Result<EnvFilter, LogFilterError> {
 /// The added directives come first, so that one which names such a crate replaces them.
 fn with_split_targets(filter: &str) -> String {
     let mut added = String::new();
-    for directive in filter.split(',').map(str::trim) {
-        let (target, level) = directive.split_at(directive.find('=').unwrap_or(directive.len()));
-        for (_, crates) in SPLIT_TARGETS.iter().filter(|(split, _)| *split == target) {
-            added.extend(crates.iter().map(|name| format!("{name}{level},")));
+    for (split, crates) in SPLIT_TARGETS {
+        for directive in filter.split(',').map(str::trim) {
+            let (target, level) =
+                directive.split_at(directive.find('=').unwrap_or(directive.len()));
+            if target == split {
+                added.extend(crates.iter().map(|name| format!("{name}{level},")));
+            }
         }
     }
     added + filter

@@ -336,8 +336,8 @@ fn topics_of(consumer_group: &ConsumerGroup) -> impl Iterator<Item = &TopicName>
     consumer_group.members().values().flat_map(|member| &member.profile.topics)
 }
 
-/// Returns a group's offsets of the `wanted` partitions, or of all, except those of an earlier topic
-/// of the same name. `None` if all are wanted and the group does not exist.
+/// Returns a group's offsets of the `wanted` partitions, or of all, except those of an earlier
+/// topic of the same name. `None` if all are wanted and the group does not exist.
 fn offsets_of(
     table: &GroupTable,
     metadata: &MetadataState,

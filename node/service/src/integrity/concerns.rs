@@ -23,7 +23,7 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
             advice: advice.to_owned(),
         }));
     };
-    let advice = "the node's log has each failure";
+    let advice = "remove the cause; the job runs again by itself";
     add("job_failing", "background jobs that keep failing", node.jobs().failing(), advice);
     if metadata.level() < FeatureLevel::BLOCKS {
         return concerns;
