@@ -9,7 +9,7 @@ readonly SUITES=(
   "plans            280  ^(node|lib/rules|jepsen-style-tests)/"
   "upgrade-0.3     full  -"
   "upgrade-6e76ded6 full  -"
-  "upgrade-acting   150  ^(node/(core|storage|partition|cluster|replica)|cluster/src/upgrade)/"
+  "upgrade-acting   150  ^(node|cluster/src/upgrade)/"
   "s3               130  ^(node/objects/|(node|scripts)/.*(archive|backup|cleaner))"
   "s3-faults        220  ^(node/objects/|(node|scripts)/.*(archive|backup|cleaner))"
   "kafka-clients    540  ^((node/kafka|scripts/clients|examples)/|node/service/src/append)"

@@ -11,7 +11,7 @@
 //! - `check`: reads the objects of chains; `verify`: of all manifests, or of a plan.
 //! - `collect`: deletes what no kept manifest needs; `successors`: who has taken over.
 //!
-//! The jobs that call these, and the replicas that begin from a plan, are in `node-replica`.
+//! The jobs that call these, and the replicas that begin from a plan, are in `node-archive`.
 
 mod chain;
 mod check;

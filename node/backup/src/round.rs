@@ -1,5 +1,5 @@
 //! Makes the manifest of a round from the one before it: its groups, its window, and the gaps in
-//! that window. Pure; the uploads in between are in `node-replica`.
+//! that window. Pure; the uploads in between are in `node-archive`.
 
 use std::collections::{BTreeMap, BTreeSet};
 

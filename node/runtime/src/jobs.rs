@@ -12,12 +12,35 @@ use tokio_util::sync::CancellationToken;
 use crate::limits;
 use crate::metrics::{ByJob, CounterMetric};
 
+/// The names of all jobs, so that their metrics exist before they start.
+pub(crate) const NAMES: [&str; 19] = [
+    "admission",
+    "backup_check",
+    "backup_collection",
+    "backup_requests",
+    "backup_round",
+    "backup_scrub",
+    "compact",
+    "deleted_topics",
+    "disk",
+    "drain",
+    "erasure",
+    "orphans",
+    "reconcile",
+    "restore",
+    "retention",
+    "scrub",
+    "seal",
+    "sweep",
+    "verify",
+];
+
 /// The result of one tick. A failed tick is repeated like any other.
 pub type Tick = Result<(), Box<dyn std::error::Error + Send + Sync>>;
 
 /// Work that a node repeats until it stops.
 pub trait Job: Send + 'static {
-    /// Names the job in logs, metrics and the health check. Unique on a node.
+    /// Names the job in logs, metrics and the health check. It must be in [`NAMES`].
     fn name(&self) -> &'static str;
 
     /// Waits for what the job needs before its first tick.
@@ -76,6 +99,7 @@ impl Jobs {
 
     /// Runs a job in a task of its own, until the node stops.
     pub fn start(&self, job: impl Job) {
+        assert!(NAMES.contains(&job.name()), "job {} is not listed", job.name());
         let failed_ticks = self.failed_ticks.at(job.name());
         self.spawn(Box::pin(self.clone().run(job, failed_ticks)));
     }
@@ -162,7 +186,7 @@ mod tests {
 
     impl Job for Arc<Probe> {
         fn name(&self) -> &'static str {
-            "probe"
+            "disk"
         }
 
         async fn tick(&mut self) -> Tick {
@@ -226,15 +250,15 @@ mod tests {
         let (jobs, probe) = started();
         probe.fails.store(true, Ordering::Relaxed);
         ticks_after(&probe, 11).await;
-        assert_eq!(jobs.last_error("probe").as_deref(), Some("no disk"));
-        assert_eq!(jobs.failed_ticks.at("probe").get(), 2);
+        assert_eq!(jobs.last_error("disk").as_deref(), Some("no disk"));
+        assert_eq!(jobs.failed_ticks.at("disk").get(), 2);
         assert!(jobs.failing().is_empty());
 
         sleep(limits::JOB_FAILING_AFTER).await;
-        assert_eq!(jobs.failing(), ["probe (no disk)"]);
+        assert_eq!(jobs.failing(), ["disk (no disk)"]);
 
         probe.fails.store(false, Ordering::Relaxed);
         ticks_after(&probe, 11).await;
-        assert_eq!((jobs.last_error("probe"), jobs.failing()), (None, Vec::new()));
+        assert_eq!((jobs.last_error("disk"), jobs.failing()), (None, Vec::new()));
     }
 }

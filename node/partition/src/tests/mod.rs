@@ -45,7 +45,7 @@ fn with_seeds(count: u64, test: impl AsyncFn(&mut Rng)) {
         };
         assert!(
             catch_unwind(AssertUnwindSafe(run)).is_ok(),
-            "REPRODUCE WITH: SEEDS={seed}..{} cargo test -p node-replica {}",
+            "REPRODUCE WITH: SEEDS={seed}..{} cargo test -p node-partition {}",
             seed + 1,
             std::thread::current().name().unwrap_or("partition"),
         );

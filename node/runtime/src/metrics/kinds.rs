@@ -195,7 +195,11 @@ impl Registrar<'_> {
     }
 
     pub(super) fn by_job(&mut self, name: &str, help: &str) -> ByJob {
-        ByJob(self.register(name, help, None, Family::default()))
+        let by_job = ByJob(self.register(name, help, None, Family::default()));
+        for job in crate::jobs::NAMES {
+            by_job.at(job);
+        }
+        by_job
     }
 
     pub(super) fn by_level(&mut self, name: &str, help: &str, unit: Option<Unit>) -> ByLevel {

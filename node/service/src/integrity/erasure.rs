@@ -1,5 +1,5 @@
 //! Begins the erasure of a key: in its topic, in the relatives of that, and in the topics with
-//! copies. The nodes' upkeep does the rest.
+//! copies. The nodes' jobs in `node_lifecycle` do the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
