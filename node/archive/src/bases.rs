@@ -39,6 +39,8 @@ enum State {
 /// Why a group gets a base.
 #[derive(Clone, Copy)]
 pub(super) struct Need {
+    /// The group has no chain that its entries could extend.
+    pub is_first: bool,
     /// The group has no chain, or an old or damaged one. The base then also includes the entries
     /// after its snapshot.
     pub is_old: bool,
@@ -137,7 +139,7 @@ impl Backups {
             >= chain.page_bytes.max(limits::BACKUP_BASE_AFTER_BYTES.min(checkpoint_bytes))
             && partition.is_none_or(|partition| partition.base_start() > chain.start);
         if is_old || is_large {
-            self.begin_base(replica, number, Need { is_old, is_large });
+            self.begin_base(replica, number, Need { is_old, is_large, is_first: false });
         }
     }
 
@@ -204,12 +206,16 @@ impl Backups {
                 }
                 with_entries = false;
             }
+            let generation = partition.view().generation();
             let erased_id = self.upload_pages(partition, &mut chain, &mut writer).await?;
             // Without entries of its own, it goes on with the objects of the base before.
             chain.erased_id = if with_entries { erased_id } else { 0 };
             // The collector reads only bases, and must find the segments of the source there.
             let is_remote = partition.view().is_remote();
             if is_remote && !chain.is_remote && is_restored(&self.host, &replica) {
+                if need.is_first {
+                    partition.cleaner().want_base(generation);
+                }
                 return Err(not_now("no checkpoint has its segments yet"));
             }
         } else {

@@ -207,7 +207,8 @@ impl Backups {
             self.bases.discard(id);
         }
         let Some(mut chain) = base.filter(|_| is_usable).or(old.clone()) else {
-            self.begin_base(replica, round.sequence, Need { is_old: true, is_large: false });
+            let need = Need { is_first: true, is_old: true, is_large: false };
+            self.begin_base(replica, round.sequence, need);
             return Ok(group);
         };
         let start = old.as_ref().map_or(chain.end, |old| old.end.min(chain.end));

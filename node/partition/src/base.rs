@@ -73,7 +73,7 @@ impl Partition {
     }
 
     /// The index of the newest checkpoint whose records are all in remote segments.
-    fn remote_checkpoint(&self, view: &PartitionView) -> Option<u64> {
+    pub(crate) fn remote_checkpoint(&self, view: &PartitionView) -> Option<u64> {
         let sealed = view.sealed.as_ref().filter(|sealed| sealed.remote.is_some())?;
         let covered = view.checkpoints.iter().rfind(|it| it.next_offset <= sealed.offsets.end)?;
         let lacks_pointers = sealed.lacks_pointers && self.config.borrow().keys_indexed;

@@ -152,3 +152,30 @@ fn a_restore_with_a_lost_object_changes_nothing_and_offers_the_other_topics() {
     assert!(restore(&new, &store, " --rehearse --quick").contains("nothing is restored"));
     assert!(restore(&new, &store, " --without scratch").contains("topics: 1"));
 }
+
+#[test]
+fn a_topic_that_is_restored_before_its_segments_have_their_key_index_is_backed_up() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, _) = with_store(folder.path(), 1);
+    let settings = "--set remote.storage.enable=true --set checkpoint.ms=1000";
+    local.succeed(&words(&format!("topic create people {settings}")), "");
+    local.succeed(&["append", "people", "-K", ":"], "ada:MARKED\nbob:1\n");
+    // The log keeps the records, so the backup's base has no segments.
+    until(|| {
+        let status = local.succeed(&["backup", "now", "-o", "json"], "");
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+        let mut topics = status["topics"].as_array().unwrap().iter();
+        topics.any(|topic| topic["topic"] == "people" && topic["remote_bytes"] != 0)
+    });
+    // The moment comes before the cleaner has added the keys to the remote segment.
+    local.succeed(&words("topic set people keys=indexed"), "");
+    let moment = back_up(&local);
+    // The cleaner reaches about every second copy while it is still hidden, which avoids the case.
+    for copy in ["copy-1", "copy-2", "copy-3", "copy-4"] {
+        local.succeed(&["restore", "--topic", "people", "--as", copy, "--at", &moment], "");
+    }
+
+    back_up(&local);
+    local.succeed(&words("erase copy-1 --key ada --yes --now --within 30"), "");
+    assert_eq!(local.succeed(&["read", "copy-4", "--key", "bob", "-f", "%s"], ""), "1");
+}

@@ -89,6 +89,8 @@ pub(super) struct CleanerState {
     failure: Mutex<Option<Box<(CleanError, Instant)>>>,
     /// Why the last job has failed that needs the store, until one has succeeded.
     store_failure: Mutex<Option<Box<str>>>,
+    /// The generation of the blocks at which the backup has lacked a chain, and found no base.
+    base_wanted_at: Mutex<Option<u64>>,
     /// A proof waits for the records below this offset.
     pub(super) wanted_end: AtomicU64,
 }
@@ -157,6 +159,19 @@ impl Cleaner<'_> {
         let again = Instant::now() + began.elapsed() * pause;
         *self.partition.cleaner.failure.lock() =
             result.clone().err().map(|error| Box::new((error, again)));
+    }
+
+    /// Notes that the backup has nothing of this partition, and that the blocks of `generation`
+    /// allow no base. The pass that would allow one must then not wait for the backup.
+    pub fn want_base(self, generation: u64) {
+        *self.partition.cleaner.base_wanted_at.lock() = Some(generation);
+    }
+
+    /// Whether the backup still waits for a pass. It then has no chain that a purge could break.
+    fn is_base_wanted(self) -> bool {
+        let view = self.partition.view();
+        let wanted_at = *self.partition.cleaner.base_wanted_at.lock();
+        wanted_at == Some(view.generation()) && self.partition.remote_checkpoint(&view).is_none()
     }
 
     /// Keeps the blocks as they are until the result is dropped.

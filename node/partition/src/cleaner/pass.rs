@@ -206,10 +206,13 @@ async fn begin(
 /// Fails unless the backup has the entries that the pass will purge. Most passes wait for the next
 /// regular round, with their checkpoint kept.
 async fn await_backup(
-    partition: &Partition,
+    partition: &Arc<Partition>,
     policy: &CleanPolicy,
     begun: Begun,
 ) -> Result<(), CleanError> {
+    if partition.cleaner().is_base_wanted() {
+        return Ok(());
+    }
     let archive = &partition.context.archive;
     let index = begun.checkpoint.position.index;
     let view = partition.view();
