@@ -61,5 +61,8 @@ impl std::fmt::Debug for v1::CreateTokenResponse {
 /// The header that `DescribeTopic` returns for a restored or recovered topic.
 pub const HAS_ANCESTORS: &str = "quipu-has-ancestors";
 
+/// The header with a caller's timeout in milliseconds, for the calls that wait for the backup.
+pub const TIMEOUT_MS: &str = "quipu-timeout-ms";
+
 /// The header in which a call that has succeeded returns a warning, as UTF-8.
 pub const WARNING: &str = "quipu-warning-bin";

@@ -25,7 +25,7 @@ impl Admin {
     /// `INVALID_ARGUMENT` if the cluster has no object store.
     pub async fn back_up(&self) -> Result<BackupStatus, AdminError> {
         self.call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
-            admin.back_up(v1::BackUpRequest {}).await
+            admin.back_up(self.with_timeout(v1::BackUpRequest {})).await
         })
         .await
     }

@@ -23,7 +23,7 @@ impl Admin {
         let request = &v1::EraseRequest { topic: topic.to_owned(), key: key.into(), now };
         // A repeat would also erase what was appended since.
         let erased = self.call(Target::Any, Idempotency::NotIdempotent, |mut admin| async move {
-            admin.erase(request.clone()).await
+            admin.erase(self.with_timeout(request.clone())).await
         });
         erased.await.map_err(|error| about_topic(topic, error))
     }

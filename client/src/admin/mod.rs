@@ -16,7 +16,7 @@ mod transactions;
 use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1;
 use quipu_proto::v1::admin_client::AdminClient;
-use tonic::{Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::calls::{CallPolicy, Target};
 use crate::client::Client;
@@ -309,7 +309,7 @@ impl Admin {
         let request = v1::DeleteTopicRequest { topic: topic.to_owned() };
         let warning = self
             .call(Target::Metadata, Idempotency::NotIdempotent, |mut admin| {
-                let request = request.clone();
+                let request = self.with_timeout(request.clone());
                 async move {
                     let response = admin.delete_topic(request).await?;
                     let warning = response.metadata().get_bin(quipu_proto::WARNING);
@@ -395,6 +395,14 @@ impl Admin {
         .await
         .map_err(|error| about_topic(topic, error))?;
         Ok(())
+    }
+
+    /// Tells the node how long this client waits, so that it ends its wait for the backup in time.
+    fn with_timeout<T>(&self, message: T) -> Request<T> {
+        let mut request = Request::new(message);
+        let timeout_ms = self.client.shared.request_timeout_ms();
+        request.metadata_mut().insert(quipu_proto::TIMEOUT_MS, timeout_ms.into());
+        request
     }
 
     async fn call<T, F, R>(

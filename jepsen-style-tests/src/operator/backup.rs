@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quipu_client::{Client, ClientConfig};
+use quipu_client::Client;
 use tokio::time::sleep;
 
 use super::SERVES_WITHIN;
@@ -17,14 +17,6 @@ const WITHIN: Duration = SERVES_WITHIN.saturating_mul(2);
 const AUDITS: usize = 3;
 /// How long the nodes have the store between two attempts to read without it.
 const STORE_GIVEN_FOR: Duration = Duration::from_secs(5);
-
-/// A deletion waits up to 3 s for the backup, which is longer than the simulation's clients wait.
-async fn with_default_timeout(client: &Client) -> anyhow::Result<Client> {
-    let mut config = client.config().clone();
-    config.request_timeout = ClientConfig::default().request_timeout;
-    config.retry_timeout = config.retry_timeout.max(config.request_timeout);
-    Ok(Client::connect(config).await?)
-}
 
 pub(super) async fn require_all(
     client: &Client,
@@ -63,7 +55,7 @@ pub(super) async fn require_all(
                 read
             });
         untiered.await.map_err(named("untiered-needs-store"))?;
-        let deleted = async || family.delete_damaged(&with_default_timeout(client).await?).await;
+        let deleted = async || family.delete_damaged(client).await;
         require("the deletion of damaged topics", WITHIN, deleted).await?;
     }
     require("a restored topic's records", WITHIN, async || vault.finish_pending(client).await)

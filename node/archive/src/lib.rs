@@ -164,14 +164,23 @@ impl Backups {
     }
 
     /// Gives the backup a short time to catch up, if there is one.
-    pub async fn try_to_back_up(self: &Arc<Self>) {
+    async fn try_to_back_up(self: &Arc<Self>) {
+        self.try_to_back_up_until(Instant::now() + limits::BACKUP_AWAITED).await;
+    }
+
+    /// Lets the backup catch up until the deadline, if there is one.
+    pub async fn try_to_back_up_until(self: &Arc<Self>, deadline: Instant) {
         if self.host.archive.is_on() && self.host.archive.check_up().is_ok() {
-            drop(self.back_up(Instant::now() + limits::BACKUP_AWAITED).await);
+            drop(self.back_up(deadline).await);
         }
     }
 
-    /// Gives the backup a short time to take a topic's records. Says so if it may lack some.
-    pub async fn back_up_topic(self: &Arc<Self>, topic: &TopicName) -> Option<String> {
+    /// Lets the backup take a topic's records until the deadline. Says so if it may lack some.
+    pub async fn back_up_topic(
+        self: &Arc<Self>,
+        topic: &TopicName,
+        deadline: Instant,
+    ) -> Option<String> {
         if !self.host.archive.is_on() {
             return None;
         }
@@ -187,8 +196,7 @@ impl Backups {
         // No round completes a damaged topic, and its owner must be able to delete it.
         let ends_wait = |status: &BackupStatus, ms| is_damaged(status) || has_topic(status, ms);
         if self.host.archive.check_up().is_ok() {
-            let moment_ms =
-                self.back_up_until(Instant::now() + limits::BACKUP_AWAITED, ends_wait).await;
+            let moment_ms = self.back_up_until(deadline, ends_wait).await;
             if moment_ms.is_ok_and(|ms| has_topic(&self.status().backup_status(), ms)) {
                 return None;
             }

@@ -1,6 +1,7 @@
 //! CreateTopics and DeleteTopics, and the automatic creation of topics.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use kafka_protocol::error::ResponseError;
@@ -206,6 +207,9 @@ pub(super) async fn delete(
     ctx: &RequestContext,
     request: DeleteTopicsRequest,
 ) -> DeleteTopicsResponse {
+    // Clients that don't want to wait for the replicas' removal send 0.
+    let timeout_ms = u64::try_from(request.timeout_ms).ok().filter(|ms| *ms > 0);
+    let timeout = timeout_ms.map(Duration::from_millis);
     let named = request.topic_names.into_iter().map(|name| (Some(name), Uuid::nil()));
     let either = request.topics.into_iter().map(|topic| (topic.name, topic.topic_id));
     let requested = once_each(named.chain(either).collect(), Clone::clone);
@@ -225,7 +229,7 @@ pub(super) async fn delete(
         let mut result = DeletableTopicResult::default().with_topic_id(id);
         let (code, message) = match (is_clear, &name) {
             (Ok(()), Some(name)) => {
-                let deleted = topics::delete(ctx, names::topic(name)).await;
+                let deleted = topics::delete(ctx, names::topic(name), timeout).await;
                 code_and_message(&deleted.map(|deleted| result.topic_id = deleted.id.0))
             }
             (Ok(()), None) => (ResponseError::UnknownTopicId.code(), None),

@@ -1,5 +1,7 @@
 //! The calls of backups and restores, and what the health check says of the object store.
 
+use std::time::Duration;
+
 use futures::FutureExt as _;
 use node_core::access::SYSTEM_TOPIC_IDS;
 use node_core::ids::TopicName;
@@ -19,6 +21,13 @@ use node_runtime::limits;
 const UNFENCE: &str =
     "use that cluster, or run `quipu backup enable --anew` here if this one should go on";
 
+/// When a call that begins now stops waiting for the backup. That leaves a third of the caller's
+/// timeout for the rest of the call, which the caller would otherwise cancel in every attempt.
+pub(crate) fn wait_deadline(timeout: Option<Duration>) -> Instant {
+    let share = timeout.map_or(Duration::MAX, |timeout| timeout / 3 * 2);
+    Instant::now() + share.min(limits::BACKUP_AWAITED)
+}
+
 pub fn describe(ctx: &RequestContext) -> ApiResult<BackupStatus> {
     ctx.allow(Operation::Describe, Resource::CLUSTER)?;
     visible(ctx, ctx.cluster_node()?.backups().status().backup_status())
@@ -26,8 +35,9 @@ pub fn describe(ctx: &RequestContext) -> ApiResult<BackupStatus> {
 
 /// The answer's `now_ms` is the moment that the backup must reach. The caller has checked the
 /// permission.
-pub async fn back_up(ctx: &RequestContext) -> ApiResult<BackupStatus> {
-    let (node, deadline) = (ctx.cluster_node()?, Instant::now() + limits::BACKUP_AWAITED);
+pub async fn back_up(ctx: &RequestContext, timeout: Option<Duration>) -> ApiResult<BackupStatus> {
+    let node = ctx.cluster_node()?;
+    let deadline = wait_deadline(timeout);
     if route::fresh_metadata(&node, deadline).await?.settings().object_store().is_none() {
         return Err(ApiError::invalid("this cluster has no backup; run `quipu backup enable`"));
     }
@@ -160,5 +170,19 @@ fn of_step(error: StepError) -> ApiError {
     match error {
         StepError::Refused(why) => ApiError::invalid(why),
         StepError::Failed(why) => ApiError::new(ErrorCode::TimedOut, format!("{why}; ask again")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_third_of_the_callers_timeout_is_left_after_the_wait() {
+        let wait_ms = |timeout_ms: Option<u64>| {
+            (wait_deadline(timeout_ms.map(Duration::from_millis)) - Instant::now()).as_millis()
+        };
+        let timeouts_ms = [Some(0), Some(1_800), Some(4_500), Some(u64::MAX), None];
+        assert_eq!(timeouts_ms.map(wait_ms), [0, 1_200, 3_000, 3_000, 3_000]);
     }
 }

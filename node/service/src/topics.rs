@@ -24,7 +24,7 @@ use tokio::time::Instant;
 pub use self::creation::{NewTopic, Planned, check_creation, create};
 pub use self::growth::{MorePartitions, check_growth, grow};
 use super::error::ApiError;
-use super::{ApiResult, RequestContext, route};
+use super::{ApiResult, RequestContext, backup, route};
 use crate::access::{self, Operation};
 use node_raft::RaftGroupError;
 use node_replica::cluster_node::ClusterNode;
@@ -242,6 +242,7 @@ pub struct Deleted {
 pub async fn delete(
     ctx: &RequestContext,
     request: ApiResult<TopicName>,
+    timeout: Option<Duration>,
 ) -> Result<Deleted, ApiError> {
     let cluster_node = ctx.cluster_node()?;
     let request = request?;
@@ -251,16 +252,20 @@ pub async fn delete(
         Operation::Delete,
         access::topic(&name),
         what,
-        delete_in(cluster_node, request).boxed(),
+        delete_in(cluster_node, request, backup::wait_deadline(timeout)).boxed(),
     )
     .await
 }
 
-async fn delete_in(cluster_node: Arc<ClusterNode>, name: TopicName) -> Result<Deleted, ApiError> {
+async fn delete_in(
+    cluster_node: Arc<ClusterNode>,
+    name: TopicName,
+    backup_deadline: Instant,
+) -> Result<Deleted, ApiError> {
     // So that a restore has the topic's last records.
     let exists = route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
     let warning = match exists.topics().contains_key(&name) {
-        true => cluster_node.backups().back_up_topic(&name).await,
+        true => cluster_node.backups().back_up_topic(&name, backup_deadline).await,
         false => None,
     };
     let deadline = Instant::now() + limits::CALL_WITHIN;

@@ -17,6 +17,7 @@ mod replica;
 mod topics;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -39,6 +40,12 @@ fn authorize_describe<T>(request: &Request<T>) -> Result<Arc<RequestContext>, St
     let ctx = context_of(request);
     ctx.allow(Operation::Describe, Resource::CLUSTER).map_err(ApiError::into_status)?;
     Ok(ctx)
+}
+
+/// The caller's timeout, if it has sent one.
+fn timeout_of<T>(request: &Request<T>) -> Option<Duration> {
+    let header = request.metadata().get(quipu_proto::TIMEOUT_MS)?;
+    header.to_str().ok()?.parse().ok().map(Duration::from_millis)
 }
 
 /// Runs a cluster action if the caller is authorized, and records the request in the audit log.
@@ -114,7 +121,8 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::EraseRequest>,
     ) -> Result<Response<v1::Erasure>, Status> {
-        answer(integrity::erase(&context_of(&request), request.get_ref()).await)
+        let ctx = context_of(&request);
+        answer(integrity::erase(&ctx, request.get_ref(), timeout_of(&request)).await)
     }
 
     async fn declare_copies(
@@ -146,7 +154,8 @@ impl Admin for AdminService {
         request: Request<v1::BackUpRequest>,
     ) -> Result<Response<v1::BackupStatus>, Status> {
         let ctx = context_of(&request);
-        run_cluster_action(&request, ctx.unless_stopped(backup::back_up(&ctx)).boxed()).await
+        let backed_up = backup::back_up(&ctx, timeout_of(&request));
+        run_cluster_action(&request, ctx.unless_stopped(backed_up).boxed()).await
     }
 
     async fn restore(
@@ -272,7 +281,7 @@ impl Admin for AdminService {
         &self,
         request: Request<v1::DeleteTopicRequest>,
     ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-        topics::delete(&context_of(&request), request.get_ref()).await
+        topics::delete(&context_of(&request), request.get_ref(), timeout_of(&request)).await
     }
 
     async fn add_partitions(

@@ -1,5 +1,7 @@
 //! Converts the requests about topics and cluster settings to calls of `node_service`, and back.
 
+use std::time::Duration;
+
 use std::collections::BTreeMap;
 
 use node_core::settings::{Definition, Scope, Settings, Source};
@@ -71,8 +73,10 @@ pub(super) async fn alter(
 pub(super) async fn delete(
     ctx: &RequestContext,
     request: &v1::DeleteTopicRequest,
+    timeout: Option<Duration>,
 ) -> Result<Response<v1::DeleteTopicResponse>, Status> {
-    let deleted = answer(topics::delete(ctx, names::topic(&request.topic)).await)?.into_inner();
+    let deleted = topics::delete(ctx, names::topic(&request.topic), timeout).await;
+    let deleted = answer(deleted)?.into_inner();
     let mut response = Response::new(v1::DeleteTopicResponse {});
     if let Some(warning) = deleted.warning {
         response.metadata_mut().insert_bin(WARNING, MetadataValue::from_bytes(warning.as_bytes()));

@@ -43,7 +43,7 @@ pub const BACKUP_MARKS_AT_ONCE: usize = 64;
 pub const BACKUP_MARK_WITHIN: Duration = Duration::from_secs(2);
 /// The entries of one chunk.
 pub const BACKUP_CHUNK_BYTES: usize = 4 << 20;
-/// How long a deletion or an erasure waits for the backup, and then goes on without it.
+/// How long a deletion or an erasure waits for the backup at most, and then goes on without it.
 pub const BACKUP_AWAITED: Duration = Duration::from_secs(3);
 /// How long a pass waits for the backup of the entries that it will purge.
 pub const BACKUP_AWAITED_BY_PASS: Duration = Duration::from_secs(10);

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -21,7 +22,7 @@ use super::{copies, metadata_with};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::topics::{Repeat, propose};
-use crate::{ApiResult, RequestContext, names, route};
+use crate::{ApiResult, RequestContext, backup, names, route};
 use node_replica::cluster_node::{ClusterNode, IntegritySurvey};
 use node_runtime::limits;
 
@@ -33,19 +34,27 @@ struct Eraser<'a> {
     requested_ms: u64,
     now: bool,
     deadline: Instant,
+    backup_deadline: Instant,
 }
 
 /// Erasures with their ids.
 type Begun = Vec<(u64, Erase)>;
 
 /// Begins an erasure, and returns once every partition hides the key. The audit never gets the key.
-pub async fn erase(ctx: &RequestContext, request: &v1::EraseRequest) -> ApiResult<v1::Erasure> {
+pub async fn erase(
+    ctx: &RequestContext,
+    request: &v1::EraseRequest,
+    timeout: Option<Duration>,
+) -> ApiResult<v1::Erasure> {
     let (node, topic) = (ctx.cluster_node()?, names::topic(&request.topic)?);
     let requested_ms = node.clock().now_ms();
     let erased = async {
         let deadline = Instant::now() + limits::CALL_WITHIN;
+        let backup_deadline = backup::wait_deadline(timeout);
         let metadata = metadata_with(&node, &topic, deadline).await?;
-        let mut eraser = Eraser { ctx, node, metadata, requested_ms, now: request.now, deadline };
+        let now = request.now;
+        let mut eraser =
+            Eraser { ctx, node, metadata, requested_ms, now, deadline, backup_deadline };
         eraser.run(&topic, &request.key).await
     };
     let what = format!("erase a key, requested_ms={requested_ms}");
@@ -102,7 +111,7 @@ impl Eraser<'_> {
         // A restore hides the key once the backup has the erasure.
         let (survey, ()) = futures::join!(
             wait_until_hidden(node, &all, true, self.deadline),
-            node.backups().try_to_back_up()
+            node.backups().try_to_back_up_until(self.backup_deadline)
         );
         let unknown = |count: usize| {
             let what = format!("erasure {id}, which goes on and waits for {count} partitions,");
