@@ -51,14 +51,22 @@ impl Job for Hiding {
                     .collect();
                 if !keys.is_empty() {
                     let salt = topic.salt();
-                    proposals.push(async move { partition.cleaner().hide(salt, keys).await });
+                    proposals.push(async move {
+                        let hidden = partition.cleaner().hide(salt, keys);
+                        let error = match timeout(limits::CLEANER_INTERVAL, hidden).await {
+                            Ok(hidden) => hidden.err()?.to_string(),
+                            Err(_) => "no majority has the erasure yet".to_owned(),
+                        };
+                        // Otherwise the next leader does it.
+                        partition.leads().then(|| format!("{name}/{number}: {error}"))
+                    });
                 }
             }
         }
         // The next tick repeats what has failed, or has not ended.
-        drop(timeout(limits::CLEANER_INTERVAL, join_all(proposals)).await);
+        let first_error = join_all(proposals).await.into_iter().flatten().next();
         self.lifecycle.host.metrics().erasures_overdue.set(self.lifecycle.overdue_erasures().len());
-        Ok(())
+        first_error.map_or(Ok(()), |error| Err(error.into()))
     }
 
     fn pause(&self) -> Pause {

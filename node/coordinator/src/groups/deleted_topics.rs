@@ -42,15 +42,21 @@ impl Job for DeletedTopics {
         let coordinators = &self.coordinators;
         let metadata = self.changes.borrow_and_update().clone();
         coordinators.track_recreated(&metadata);
+        let mut tick = Ok(());
         for replica in coordinators.host.registry().coordinators() {
-            if replica.raft().role() == Role::Leader {
-                coordinators.forget_deleted_topics(&replica).await;
+            let leads = || replica.raft().role() == Role::Leader;
+            if leads() {
+                let forgotten = coordinators.forget_deleted_topics(&replica).await;
+                // Otherwise the next leader does it.
+                if leads() {
+                    tick = tick.and(forgotten);
+                }
             } else {
                 // A follower only drops the marks of the offsets that are gone.
                 coordinators.recreated_in(&replica);
             }
         }
-        Ok(())
+        tick
     }
 
     fn pause(&self) -> Pause {
@@ -110,36 +116,37 @@ impl Coordinators {
     }
 
     /// Runs on a coordinator's leader.
-    async fn forget_deleted_topics(&self, replica: &Replica) {
-        let Some(table) = replica.groups() else { return };
+    async fn forget_deleted_topics(&self, replica: &Replica) -> Tick {
+        let Some(table) = replica.groups() else { return Ok(()) };
         let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         for topic in self.recreated_in(replica) {
-            self.forget(replica, (topic, None), deadline).await;
+            self.forget(replica, (topic, None), deadline).await?;
         }
         let known = self.host.metadata();
         let gone = offsets_of_deleted(&known, &table.read());
         if gone.is_empty() {
-            return;
+            return Ok(());
         }
         // Fetch AFTER reading the table: stale metadata must not make a new topic look deleted.
-        let Ok(fresh) = self.host.fresh_metadata(deadline).await else { return };
+        let fresh = self.host.fresh_metadata(deadline).await?;
         for stored in gone {
             if is_deleted(&fresh, &stored.0, stored.1) {
-                self.forget(replica, stored, deadline).await;
+                self.forget(replica, stored, deadline).await?;
             }
         }
+        Ok(())
     }
 
-    async fn forget(&self, replica: &Replica, (topic, first_group): Stored, deadline: Instant) {
+    async fn forget(&self, replica: &Replica, stored: Stored, deadline: Instant) -> Tick {
+        let (topic, first_group) = stored.clone();
         let command = if self.host.metadata().level() >= FeatureLevel::INCARNATIONS {
             GroupCommand::ForgetIncarnation { topic, first_group }
         } else {
             GroupCommand::ForgetTopic { topic }
         };
-        let command = self.host.with_time(command.encode());
-        if let Err(failure) = replica.raft().execute(command, deadline).await {
-            tracing::debug!(%failure, "offsets of a deleted topic stay for now");
-        }
+        let executed =
+            replica.raft().execute(self.host.with_time(command.encode()), deadline).await;
+        executed.map(drop).map_err(|error| format!("offsets of {}: {error}", stored.0).into())
     }
 }
 
