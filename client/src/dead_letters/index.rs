@@ -54,6 +54,8 @@ struct State {
 
 #[derive(Debug, Default)]
 struct Reading {
+    /// Empty unless [`Index::bind_to_topic`] was called.
+    topic_id: String,
     next_offset: u64,
     last_at: Option<Instant>,
     /// Gets the records while the topic is read anew, and then replaces what is known.
@@ -92,6 +94,16 @@ impl Index {
         self.known().memory_bytes()
     }
 
+    /// Creates the topic unless it exists. From then on, [`Index::refresh`] fails instead of reading
+    /// another topic of its name.
+    pub(crate) async fn bind_to_topic(&self) -> Result<(), DeadLetterError> {
+        let reading = &mut *self.state.reading.lock().await;
+        if reading.topic_id.is_empty() {
+            reading.topic_id = self.topic.described_or_created().await?.topic_id;
+        }
+        Ok(())
+    }
+
     /// Reads all that was written before this call.
     pub async fn refresh(&self) -> Result<(), DeadLetterError> {
         let reading = &mut *self.state.reading.lock().await;
@@ -102,7 +114,8 @@ impl Index {
         let mut end = u64::MAX;
         while reading.next_offset < end {
             let records;
-            (records, reading.next_offset) = self.topic.read(reading.next_offset, &mut end).await?;
+            (records, reading.next_offset) =
+                self.topic.read(&reading.topic_id, reading.next_offset, &mut end).await?;
             reading.last_at = Some(Instant::now());
             let mut current = self.known();
             let known = reading.anew.as_mut().unwrap_or(&mut current);

@@ -17,11 +17,12 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::{
-    AdminError, AppendError, AppendOptions, AppendRecord, Client, ConsumedRecord, EventReader,
-    FetchOptions, NewTopic, Outcome, ReadError, TopicPartition,
+    AdminError, AppendError, AppendOptions, AppendRecord, Client, Code, ConsumedRecord, ErrorCode,
+    EventReader, FetchOptions, NewTopic, Outcome, ReadError, Topic, TopicPartition,
 };
 
 use self::marks::MarkKey;
+use crate::read::TopicPartitionRef;
 
 /// An append ends with the letter that reaches this size.
 const APPEND_BYTES: usize = 1 << 20;
@@ -122,7 +123,7 @@ impl DeadLetters {
         let mut end = u64::MAX;
         while offset < end {
             let records;
-            (records, offset) = self.read(offset, &mut end).await?;
+            (records, offset) = self.read("", offset, &mut end).await?;
             for record in records.into_iter().filter(|record| MarkKey::of(record).is_none()) {
                 let letter = record.value.is_some().then(|| format::letter(&record));
                 latest.insert(record.key, letter.map(|letter| letter.ok_or(record.offset)));
@@ -170,14 +171,25 @@ impl DeadLetters {
     /// # Errors
     /// If the topic can't be described or created, or has several partitions.
     pub async fn create(&self) -> Result<(), DeadLetterError> {
+        self.described_or_created().await.map(drop)
+    }
+
+    async fn described_or_created(&self) -> Result<Topic, DeadLetterError> {
         let admin = self.client.admin();
-        match admin.describe_topic(&self.topic).await {
-            Err(AdminError::UnknownTopic { .. }) => {}
-            Ok(topic) if topic.partitions.len() > 1 => {
-                return Err(DeadLetterError::Partitioned { topic: topic.name });
-            }
-            described => return Ok(described.map(drop)?),
+        let mut found = admin.describe_topic(&self.topic).await;
+        if matches!(found, Err(AdminError::UnknownTopic { .. })) {
+            found = admin.create_topic(self.new_topic()).await;
         }
+        if matches!(found, Err(AdminError::TopicExists { .. })) {
+            found = admin.describe_topic(&self.topic).await;
+        }
+        match found? {
+            topic if topic.partitions.len() == 1 => Ok(topic),
+            topic => Err(DeadLetterError::Partitioned { topic: topic.name }),
+        }
+    }
+
+    fn new_topic(&self) -> NewTopic {
         let mut topic = NewTopic::new(&self.topic, 1);
         let settings = [
             ("cleanup.policy", "compact"),
@@ -186,10 +198,7 @@ impl DeadLetters {
             ("max.compaction.lag.ms", "86400000"),
         ];
         topic.configs = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-        match admin.create_topic(topic).await {
-            Ok(_) | Err(AdminError::TopicExists { .. }) => Ok(()),
-            Err(error) => Err(error.into()),
-        }
+        topic
     }
 
     /// Prepares to read the records of letters of one topic as events. If that is deleted or closed
@@ -230,16 +239,19 @@ impl DeadLetters {
         Ok(())
     }
 
-    /// Returns records and the next offset. Lowers `end` to the topic's end.
+    /// Returns records and the next offset. Lowers `end` to the topic's end. An empty `topic_id`
+    /// matches any topic of the name.
     async fn read(
         &self,
+        topic_id: &str,
         offset: u64,
         end: &mut u64,
     ) -> Result<(Vec<ConsumedRecord>, u64), ReadError> {
         // A fetch below the end returns nothing while a transaction is open there.
         let max_wait = if *end == u64::MAX { Duration::ZERO } else { Duration::from_secs(1) };
         let options = FetchOptions { min_bytes: 1, max_wait, ..FetchOptions::default() };
-        match self.client.fetch(&self.topic, 0, offset, options).await {
+        let source = TopicPartitionRef { topic: &self.topic, topic_id, partition: 0, filter: None };
+        match self.client.fetch_at(source, offset, &options).await {
             Ok(fetched) => {
                 *end = fetched.high_watermark.min(*end);
                 Ok((fetched.records, fetched.next_offset))
@@ -318,5 +330,16 @@ impl DeadLetterError {
             DeadLetterError::Append(error) => (error.retriable(), error.outcome()),
         };
         retriable || outcome == Outcome::Unknown
+    }
+
+    /// Whether the topic was deleted, or another has its name now.
+    pub(crate) fn is_topic_gone(&self) -> bool {
+        let code = match self {
+            DeadLetterError::Create(error) => error.code(),
+            DeadLetterError::Partitioned { .. } => return false,
+            DeadLetterError::Read(error) => error.code(),
+            DeadLetterError::Append(error) => error.code(),
+        };
+        [ErrorCode::UnknownTopic, ErrorCode::OffsetOutOfRange].map(Code::Server).contains(&code)
     }
 }

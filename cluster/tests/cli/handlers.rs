@@ -144,6 +144,27 @@ fn the_offset_of_a_killed_handler_has_not_passed_its_unfinished_event() {
 }
 
 #[test]
+fn a_handler_outlasts_the_deletion_and_the_replacement_of_its_letters() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&words("topic create jobs"), "");
+    let _member = local.background(&words("consume jobs -g g --attempts 1 --exec false"), &[]);
+    let fails = |key: &str| {
+        local.succeed(&words("append jobs -K :"), format!("{key}:1\n"));
+        until(|| letters(&local, "g") == [format!("{key} failed 1 exit status: 1")]);
+    };
+    let delete = || local.succeed(&words("topic rm g.dead-letters --yes"), "");
+    fails("a");
+    delete();
+    fails("b");
+    delete();
+    // Fails if the member was faster.
+    local.run(&words("topic create g.dead-letters -p 1"), "");
+    // The key would wait behind its letter if the member still knew that.
+    fails("b");
+}
+
+#[test]
 fn a_partition_moves_to_a_new_member_with_its_dead_letters_and_no_key_is_handled_twice_at_once() {
     let folder = tempfile::tempdir().unwrap();
     let local = LocalCluster::start(folder.path());

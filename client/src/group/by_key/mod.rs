@@ -8,12 +8,12 @@ mod schedule;
 mod worker;
 
 use std::collections::BTreeMap;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use self::schedule::{Schedule, Unfinished};
 use self::worker::Worker;
@@ -84,15 +84,41 @@ impl GroupConsumer {
         W: Future<Output = Result<(), E>>,
         E: Into<HandlerError>,
     {
+        let mut stop = pin!(stop);
+        loop {
+            match self.process_with_index(config.clone(), stop.as_mut(), &handle).await {
+                Err(ProcessByKeyError::DeadLetters(error)) if error.is_topic_gone() => {
+                    tracing::warn!(%error, "the topic of the dead letters was deleted or replaced");
+                    if timeout(REFRESH_EVERY, stop.as_mut()).await.is_ok() {
+                        return Ok(());
+                    }
+                }
+                ended => return ended,
+            }
+        }
+    }
+
+    /// Processes with one topic of dead letters, which it finds or creates. When it returns, the
+    /// consumer is at the first unfinished records.
+    async fn process_with_index<H, W, E>(
+        &mut self,
+        config: HandlerConfig,
+        mut stop: Pin<&mut impl Future<Output = ()>>,
+        handle: &H,
+    ) -> Result<(), ProcessByKeyError>
+    where
+        H: Fn(ConsumedRecord, Option<String>) -> W,
+        W: Future<Output = Result<(), E>>,
+        E: Into<HandlerError>,
+    {
         let index = Index::new(self.client.dead_letters(&self.config.group), usize::MAX);
         let in_order = config.after_failure == AfterFailure::Wait;
         let worker = Worker::new(self.client.clone(), config, &index, handle);
         let (mut schedule, mut jobs) = (Schedule::new(&index, in_order), FuturesUnordered::new());
         // The earlier owner of a partition may have written dead letters, so nothing starts until
         // the index was refreshed AFTER the partition was assigned.
-        let mut refresh = refreshed(&index, self.topic_ids(), Duration::ZERO, true).boxed();
-        let (mut has_topic, mut is_fresh) = (false, false);
-        let mut stop = pin!(stop);
+        let mut refresh = refreshed(&index, self.topic_ids(), Duration::ZERO).boxed();
+        let mut is_fresh = false;
         let mut ending: Option<Result<(), ProcessByKeyError>> = None;
         loop {
             if self.is_another_membership() || self.heartbeat.ended().is_some() {
@@ -117,9 +143,8 @@ impl GroupConsumer {
             }
             let is_new = |it: &&TopicPartition| schedule.own(it, || self.start_of(it));
             if self.current.keys().filter(is_new).count() > 0 {
-                let topic_ids = self.topic_ids();
-                (refresh, is_fresh) =
-                    (refreshed(&index, topic_ids, Duration::ZERO, !has_topic).boxed(), false);
+                refresh = refreshed(&index, self.topic_ids(), Duration::ZERO).boxed();
+                is_fresh = false;
             }
             let takes = is_fresh && ending.is_none() && schedule.has_room();
             tokio::select! {
@@ -131,7 +156,7 @@ impl GroupConsumer {
                 result = &mut refresh => {
                     match result {
                         Ok(()) => {
-                            (has_topic, is_fresh) = (true, true);
+                            is_fresh = true;
                             Box::pin(self.mark_starts(&mut schedule)).await;
                             let due = schedule.due_letters();
                             jobs.extend(due.into_iter().map(|job| worker.run(job)));
@@ -139,8 +164,7 @@ impl GroupConsumer {
                         Err(error) if error.retriable() => tracing::debug!(%error, "read again"),
                         Err(error) => drop(ending.get_or_insert(Err(error.into()))),
                     }
-                    let topic_ids = self.topic_ids();
-                    refresh = refreshed(&index, topic_ids, REFRESH_EVERY, !has_topic).boxed();
+                    refresh = refreshed(&index, self.topic_ids(), REFRESH_EVERY).boxed();
                 }
                 batch = next_batch(&mut self.consumer), if takes => match batch {
                     Ok(records) => {
@@ -244,12 +268,9 @@ async fn refreshed(
     index: &Index,
     topic_ids: BTreeMap<String, Option<String>>,
     pause: Duration,
-    creates: bool,
 ) -> Result<(), DeadLetterError> {
     sleep(pause).await;
-    if creates {
-        index.topic.create().await?;
-    }
+    index.bind_to_topic().await?;
     for (topic, id) in topic_ids {
         index.follow(&topic, id.as_deref()).await?;
     }
