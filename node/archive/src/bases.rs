@@ -214,7 +214,7 @@ impl Backups {
             let is_remote = partition.view().is_remote();
             if is_remote && !chain.is_remote && is_restored(&self.host, &replica) {
                 if need.is_first {
-                    partition.cleaner().want_base(generation);
+                    partition.cleaner().want_base(generation).await.map_err(not_now)?;
                 }
                 return Err(not_now("no checkpoint has its segments yet"));
             }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::read::BatchReader;
 use super::scan::{self, Visitor};
 use crate::Keys;
-use node_raft::Role;
+use node_raft::{RaftGroupError, Role};
 use node_runtime::admission::Work;
 use node_runtime::env::WorkClass;
 use node_runtime::limits;
@@ -67,6 +67,16 @@ impl Keys<'_> {
             steps += usize::from(self.unindexed() < left_min);
         }
         Some(())
+    }
+
+    /// Proposes no keys, which makes the replicas move tables that are still in memory to disk.
+    pub(crate) async fn move_tables_to_disk(self) -> Result<(), RaftGroupError> {
+        let time = self.partition.stamp(self.partition.context.clock.now_ms());
+        let keys_end = self.partition.view().keys_end;
+        let command = IndexKeys { time, keys_end, base_offset: keys_end, keys: Vec::new() };
+        self.partition.activity.touch();
+        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
+        self.partition.raft.execute(command.encode(), deadline).await.map(drop)
     }
 
     /// Proposes the keys of the next records. `None` on a follower, and after a failure.

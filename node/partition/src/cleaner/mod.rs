@@ -20,7 +20,7 @@ mod schedule;
 mod upload;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use node_backup::BackupError;
 use node_core::ids::{NodeUuid, TopicId};
@@ -91,7 +91,7 @@ pub(super) struct CleanerState {
     store_failure: Mutex<Option<Box<str>>>,
     /// The generation of the blocks at which the backup has lacked a chain, and found no base.
     base_wanted_at: Mutex<Option<u64>>,
-    /// A proof waits for the records below this offset.
+    /// A proof or a first base waits for the records below this offset.
     pub(super) wanted_end: AtomicU64,
 }
 
@@ -163,8 +163,19 @@ impl Cleaner<'_> {
 
     /// Notes that the backup has nothing of this partition, and that the blocks of `generation`
     /// allow no base. The pass that would allow one must then not wait for the backup.
-    pub fn want_base(self, generation: u64) {
+    pub async fn want_base(self, generation: u64) -> Result<(), CleanError> {
         *self.partition.cleaner.base_wanted_at.lock() = Some(generation);
+        let view = self.partition.view();
+        let remote = self.partition.remote_checkpoint(&view);
+        let Some(index) = remote.filter(|_| view.generation() == generation) else { return Ok(()) };
+        // That checkpoint lacks its keys and ids, which were in memory as below feature level 6.
+        // A newer one has them once they are on disk, and counts once segments have its records.
+        self.partition.cleaner.wanted_end.fetch_max(view.stable_offset, Ordering::Relaxed);
+        if view.checkpoints.last().is_some_and(|newest| newest.position.index == index) {
+            self.partition.keys().move_tables_to_disk().await?;
+            self.propose_clean(generation, CleanStep::Checkpoint).await?;
+        }
+        Ok(())
     }
 
     /// Whether the backup still waits for a pass. It then has no chain that a purge could break.

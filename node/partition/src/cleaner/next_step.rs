@@ -40,8 +40,8 @@ pub(super) struct PurgeBounds {
     pub(super) now_ms: u64,
 }
 
-/// The next step of the job that runs passes of this `kind`. A proof waits for the records below
-/// `wanted_end`.
+/// The next step of the job that runs passes of this `kind`. A proof or a first base waits for
+/// the records below `wanted_end`.
 pub(super) fn next_step(
     kind: PassKind,
     view: &PartitionView,

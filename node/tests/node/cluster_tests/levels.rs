@@ -5,6 +5,7 @@ use node_core::features::FeatureLevel;
 use node_core::metadata::NodeState;
 
 use super::*;
+use crate::kit::grpc;
 use node_replica::levels::LevelError;
 use node_storage::identity::IdentityError;
 
@@ -183,4 +184,48 @@ async fn a_node_that_joined_a_moment_ago_knows_the_level_on_its_disk() {
         Some(bootstrap.hello().await.level)
     });
     assert_eq!(joined.await, newest);
+}
+
+/// Below level 6 a partition has its keys in memory, and its checkpoints lack them.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_keyed_topic_of_level_4_is_backed_up_after_it_was_tiered_and_restored() {
+    let root = tempfile::tempdir().expect("a directory");
+    let disk = root.path().join("1");
+    let mut release = Release::default();
+    release.levels.max = FeatureLevel::ACCESS;
+    let node = start_release(release, 1, &disk, &[]).await;
+    form_cluster(std::slice::from_ref(&node)).await;
+    node.create_topic("t", &[("keys", "indexed"), ("checkpoint.ms", "1000")]).await;
+    let mut batch = BatchBuilder::new(Compression::None, 1024);
+    batch.push(&Record { timestamp_ms: 1, key: Some("ada".into()), ..Record::default() }).unwrap();
+    node.log().append(grpc::append("t", 0, batch.build(None).unwrap())).await.unwrap();
+    node.stop().await;
+
+    let node = start_release(Release::default(), 1, &disk, &[]).await;
+    let newest = Some(node_core::features::SUPPORTED.max);
+    until("the newest level", async || {
+        node_replica::levels::finalize(&node.cluster_node(), newest, deadline_in(30)).await.ok()
+    })
+    .await;
+    let setting = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
+    let configs = setting("object.store.url", root.path().join("store").to_str().unwrap());
+    node.admin().alter_cluster_settings(v1::AlterClusterSettingsRequest { configs }).await.unwrap();
+    let back_up = async || {
+        let status = node.admin().back_up(v1::BackUpRequest {}).await.ok()?.into_inner();
+        (status.through_ms >= Some(status.now_ms) && status.problems.is_empty()).then_some(status)
+    };
+    until("the first backup", back_up).await;
+    let configs = setting("remote.storage.enable", "true");
+    node.admin().alter_topic(v1::AlterTopicRequest { topic: "t".into(), configs }).await.unwrap();
+    let is_remote = || Some(partition_of(&node, "t", 0)?.view().is_remote()).filter(|is| *is);
+    until("a segment", async || is_remote()).await;
+    until("the segment's backup", back_up).await;
+
+    let (topic, new_name) = ("t".to_owned(), "copy".to_owned());
+    let restore = v1::RestoreRequest { topic, new_name, ..v1::RestoreRequest::default() };
+    until("the restore", async || {
+        node.admin().restore(restore.clone()).await.ok()?.into_inner().done.then_some(())
+    })
+    .await;
+    until("the copy's backup", back_up).await;
 }
