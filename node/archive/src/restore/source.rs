@@ -286,7 +286,10 @@ fn check_free(metadata: &MetadataState, request: &RestoreRequest) -> StepResult<
             "this cluster has the topic {name}; restore into a new cluster, or one topic with \
              --topic"
         ),
-        _ => format!("topic {name} exists; give the restored one another name with --as"),
+        _ => format!(
+            "topic {name} exists; give the restored one another name with --as, and if a \
+             client has created it again, name a moment before the deletion with --at"
+        ),
     }))
 }
 
