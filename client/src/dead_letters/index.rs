@@ -249,7 +249,9 @@ impl Index {
                 read => read?,
             };
             let numbered = |stored: &ConsumedRecord| {
-                let letter = format::letter(stored)?;
+                // A topic that has replaced this one may have another letter there.
+                let wanted = &origins[*by_offset.get(&stored.offset)?];
+                let letter = format::letter(stored).filter(|letter| letter.origin == *wanted)?;
                 Some((by_offset.remove(&stored.offset)?, letter))
             };
             letters.extend(records.iter().filter_map(numbered));

@@ -340,6 +340,8 @@ impl DeadLetterError {
             DeadLetterError::Read(error) => error.code(),
             DeadLetterError::Append(error) => error.code(),
         };
-        [ErrorCode::UnknownTopic, ErrorCode::OffsetOutOfRange].map(Code::Server).contains(&code)
+        let codes =
+            [ErrorCode::UnknownTopic, ErrorCode::OffsetOutOfRange, ErrorCode::OffsetBeyondEnd];
+        codes.map(Code::Server).contains(&code)
     }
 }

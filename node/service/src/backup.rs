@@ -21,11 +21,11 @@ use node_runtime::limits;
 const UNFENCE: &str =
     "use that cluster, or run `quipu backup enable --anew` here if this one should go on";
 
-/// When a call that begins now stops waiting for the backup. That leaves a third of the caller's
-/// timeout for the rest of the call, which the caller would otherwise cancel in every attempt.
-pub(crate) fn wait_deadline(timeout: Option<Duration>) -> Instant {
+/// The end of a wait for the backup that begins now. It leaves a third of the caller's timeout for
+/// the rest of the call, which the caller would otherwise cancel in every attempt.
+pub(crate) fn wait_deadline(arrived: Instant, timeout: Option<Duration>) -> Instant {
     let share = timeout.map_or(Duration::MAX, |timeout| timeout / 3 * 2);
-    Instant::now() + share.min(limits::BACKUP_AWAITED)
+    Instant::now() + share.saturating_sub(arrived.elapsed()).min(limits::BACKUP_AWAITED)
 }
 
 pub fn describe(ctx: &RequestContext) -> ApiResult<BackupStatus> {
@@ -37,7 +37,7 @@ pub fn describe(ctx: &RequestContext) -> ApiResult<BackupStatus> {
 /// permission.
 pub async fn back_up(ctx: &RequestContext, timeout: Option<Duration>) -> ApiResult<BackupStatus> {
     let node = ctx.cluster_node()?;
-    let deadline = wait_deadline(timeout);
+    let deadline = wait_deadline(Instant::now(), timeout);
     if route::fresh_metadata(&node, deadline).await?.settings().object_store().is_none() {
         return Err(ApiError::invalid("this cluster has no backup; run `quipu backup enable`"));
     }
@@ -179,10 +179,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_third_of_the_callers_timeout_is_left_after_the_wait() {
+        let arrived = Instant::now();
         let wait_ms = |timeout_ms: Option<u64>| {
-            (wait_deadline(timeout_ms.map(Duration::from_millis)) - Instant::now()).as_millis()
+            let deadline = wait_deadline(arrived, timeout_ms.map(Duration::from_millis));
+            (deadline - Instant::now()).as_millis()
         };
         let timeouts_ms = [Some(0), Some(1_800), Some(4_500), Some(u64::MAX), None];
         assert_eq!(timeouts_ms.map(wait_ms), [0, 1_200, 3_000, 3_000, 3_000]);
+        tokio::time::advance(Duration::from_secs(2)).await;
+        assert_eq!(timeouts_ms.map(wait_ms), [0, 0, 1_000, 3_000, 3_000]);
     }
 }

@@ -252,7 +252,7 @@ pub async fn delete(
         Operation::Delete,
         access::topic(&name),
         what,
-        delete_in(cluster_node, request, backup::wait_deadline(timeout)).boxed(),
+        delete_in(cluster_node, request, timeout).boxed(),
     )
     .await
 }
@@ -260,10 +260,12 @@ pub async fn delete(
 async fn delete_in(
     cluster_node: Arc<ClusterNode>,
     name: TopicName,
-    backup_deadline: Instant,
+    timeout: Option<Duration>,
 ) -> Result<Deleted, ApiError> {
     // So that a restore has the topic's last records.
-    let exists = route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
+    let arrived = Instant::now();
+    let exists = route::fresh_metadata(&cluster_node, arrived + limits::CALL_WITHIN).await?;
+    let backup_deadline = backup::wait_deadline(arrived, timeout);
     let warning = match exists.topics().contains_key(&name) {
         true => cluster_node.backups().back_up_topic(&name, backup_deadline).await,
         false => None,

@@ -34,7 +34,9 @@ struct Eraser<'a> {
     requested_ms: u64,
     now: bool,
     deadline: Instant,
-    backup_deadline: Instant,
+    arrived: Instant,
+    /// The caller's.
+    timeout: Option<Duration>,
 }
 
 /// Erasures with their ids.
@@ -49,12 +51,12 @@ pub async fn erase(
     let (node, topic) = (ctx.cluster_node()?, names::topic(&request.topic)?);
     let requested_ms = node.clock().now_ms();
     let erased = async {
-        let deadline = Instant::now() + limits::CALL_WITHIN;
-        let backup_deadline = backup::wait_deadline(timeout);
+        let arrived = Instant::now();
+        let deadline = arrived + limits::CALL_WITHIN;
         let metadata = metadata_with(&node, &topic, deadline).await?;
         let now = request.now;
         let mut eraser =
-            Eraser { ctx, node, metadata, requested_ms, now, deadline, backup_deadline };
+            Eraser { ctx, node, metadata, requested_ms, now, deadline, arrived, timeout };
         eraser.run(&topic, &request.key).await
     };
     let what = format!("erase a key, requested_ms={requested_ms}");
@@ -111,7 +113,7 @@ impl Eraser<'_> {
         // A restore hides the key once the backup has the erasure.
         let (survey, ()) = futures::join!(
             wait_until_hidden(node, &all, true, self.deadline),
-            node.backups().try_to_back_up_until(self.backup_deadline)
+            node.backups().try_to_back_up_until(backup::wait_deadline(self.arrived, self.timeout))
         );
         let unknown = |count: usize| {
             let what = format!("erasure {id}, which goes on and waits for {count} partitions,");
