@@ -94,8 +94,8 @@ impl Index {
         self.known().memory_bytes()
     }
 
-    /// Creates the topic unless it exists. From then on, [`Index::refresh`] fails instead of reading
-    /// another topic of its name.
+    /// Creates the topic unless it exists. From then on, [`Index::refresh`] fails instead of
+    /// reading another topic of its name.
     pub(crate) async fn bind_to_topic(&self) -> Result<(), DeadLetterError> {
         let reading = &mut *self.state.reading.lock().await;
         if reading.topic_id.is_empty() {
