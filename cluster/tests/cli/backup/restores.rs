@@ -179,3 +179,30 @@ fn a_topic_that_is_restored_before_its_segments_have_their_key_index_is_backed_u
     local.succeed(&words("erase copy-1 --key ada --yes --now --within 30"), "");
     assert_eq!(local.succeed(&["read", "copy-4", "--key", "bob", "-f", "%s"], ""), "1");
 }
+
+#[test]
+fn a_topic_that_was_trimmed_inside_a_segment_and_then_compacted_is_restored() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, store) = with_store(folder.path(), 1);
+    local.succeed(&words("topic create t --set checkpoint.bytes=4096"), "");
+    let lines: String = (1000..3000).map(|key| format!("{key}:x\n")).collect();
+    local.succeed(&words("append t -K :"), lines);
+    // That base has the segment in place of the entries, which the node's log still has.
+    until(|| {
+        let mut backups = fs::read_dir(&store).into_iter().flatten().flatten();
+        backups.any(|backup| backup.path().join("bases/1000").exists())
+    });
+    back_up(&local);
+    local.succeed(&words("partition trim t 0 --before 5 --yes"), "");
+    local.succeed(&words("topic set t cleanup.policy=compact"), "");
+    until(|| {
+        let status = local.succeed(&words("backup now -o json"), "");
+        let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+        let mut topics = status["topics"].as_array().unwrap().iter();
+        topics.any(|topic| topic["topic"] == "t" && topic["remote_bytes"] == 0)
+    });
+
+    local.succeed(&words("restore --topic t --as copy"), "");
+    let keys = |topic| local.succeed(&["read", topic, "-f", "%o=%k,"], "");
+    assert!(keys("copy").starts_with("5=1005,") && keys("copy") == keys("t"));
+}

@@ -247,6 +247,9 @@ impl Sealed {
         }
         (self.offsets.end, self.bytes, self.remote, self.generation) =
             (end, bytes, None, self.index);
+        if bytes == 0 {
+            (self.offsets.start, self.log_start) = (end, self.log_start.max(end));
+        }
         self.lacks_pointers &= !self.offsets.is_empty();
         // The log has the recalled blocks too, until a pass purges it.
         self.last_pass.copied_bytes = bytes;

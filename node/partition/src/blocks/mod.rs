@@ -80,6 +80,7 @@ impl BlockStore {
             }
             // The row of a segment has the key of its last block.
             CleanStep::Recall { block } => put(*table, block, rows),
+            CleanStep::Localize { bytes: 0, .. } => table.delete(0..end_before, rows),
             CleanStep::Localize { end, .. } => table.delete(*end..end_before, rows),
             CleanStep::Drop { end, .. } => table.delete(0..*end, rows),
             CleanStep::Checkpoint

@@ -33,10 +33,10 @@ impl Cleaner<'_> {
         let mut generation = sealed.generation;
         let mut offset = sealed.offsets.start;
         let mut bytes = 0;
-        if end <= sealed.log_start && offset < sealed.log_start {
-            offset = sealed.log_start;
-            let step = CleanStep::Drop { end: offset, dropped_bytes: 0 };
-            generation = self.propose_clean(generation, step).await?;
+        if end <= sealed.log_start {
+            // No block stays. The log start may be inside one, so no separate step may drop up to
+            // it: a restored replica can refuse `Localize`, and must then still have whole blocks.
+            offset = offset.max(sealed.log_start.min(sealed.offsets.end));
         }
         let reader = BatchReader { disk: WorkClass::Upkeep, ..self.partition.reader.clone() };
         while offset < end {

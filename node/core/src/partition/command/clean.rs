@@ -64,7 +64,8 @@ pub enum CleanStep {
     /// Stores a block of a remote segment on the replicas. The segment stays until its last block.
     Recall { block: Box<Block> },
     /// Ends the use of the object store: the blocks below `end` are local and have that size, and
-    /// the log has the records of the later ones, which are forgotten.
+    /// the log has the records of the later ones, which are forgotten. With a size of 0, all blocks
+    /// are forgotten, and so are the records below `end`.
     Localize { end: u64, bytes: u64 },
 }
 

@@ -249,6 +249,9 @@ fn remote_blocks_are_forgotten_only_if_the_log_has_their_records() {
         assert_eq!(index, 1);
         assert!(state.apply_clean(at(2), &clean(0, store)).1);
         assert_eq!(state.clone().apply_clean(at(3), &forget).1, is_copy);
+        let mut trimmed = state.clone();
+        assert!(trimmed.apply_clean(at(3), &clean(2, CleanStep::Localize { end: 1, bytes: 0 })).1);
+        assert_eq!((trimmed.sealed().unwrap().offsets.clone(), trimmed.log_start()), (1..1, 1));
         assert!(state.apply_clean(at(3), &recall).1 && state.apply_clean(at(4), &keep).1);
         assert_eq!(state.sealed().unwrap().remote, None);
     }
