@@ -207,7 +207,9 @@ fn a_recovery_needs_consent_and_keeps_the_lost_nodes_out() {
     // Nodes 2 and 3 return with their data, and are a majority of the old members.
     let mut up = local.spawn(&["cluster", "up"]);
     let address = local.address();
-    until(|| local.run(&["topic", "ls", "--nodes", &address], "").status.success());
+    // The topics are hidden until the recovery has ended.
+    let listed = || local.run(&["topic", "ls", "--nodes", &address], "").stdout;
+    until(|| String::from_utf8_lossy(&listed()).contains("orders"));
     let survivor = |command: &str, input| {
         local.succeed(&words(&format!("{command} --nodes {address}")), input)
     };
