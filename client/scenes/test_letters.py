@@ -25,6 +25,24 @@ const options = {{ group: process.argv[1], name: "w", attempts: 2 }};
 await new quipu.Client().process(options.group, options,
     (event) => event.data === 3 && process.kill(process.pid, "SIGKILL"));
 """
+# Handlers that wait for the file that their event names.
+PYTHON_WAITING = sys.executable, "-c", """
+import os, sys, time, quipu
+def handle(event):
+    print("waiting", flush=True)
+    while not os.path.exists(event.data):
+        time.sleep(0.01)
+quipu.Client().process(sys.argv[1], handle, group=sys.argv[1], name="w")
+"""  # fmt: skip
+JAVASCRIPT_WAITING = "node", "--input-type=module", "-e", f"""
+import {{ existsSync }} from "node:fs";
+import * as quipu from "{(ROOT / "client/typescript/dist/src/index.js").as_uri()}";
+await new quipu.Client().process(process.argv[1], {{ group: process.argv[1], name: "w" }},
+    async (event) => {{
+        console.log("waiting");
+        while (!existsSync(event.data)) await new Promise((wake) => setTimeout(wake, 10));
+    }});
+"""  # fmt: skip
 # Consumers that print events, run a shell command at the event 2, and end at the event 3.
 PYTHON_CONSUMER = sys.executable, "-c", """
 import os, sys, quipu
@@ -252,3 +270,26 @@ def test_letters_show_no_event_of_a_topic_that_their_reader_may_not_read(secure)
     assert secure.send("POST", f"{path}/drop", {"all": True}, login).status == 403
     secure.quipu("acl", "add", "clerk", "read", f"topic:{topic}")
     assert letters(secure, topic, headers=login) == [(1, "failed", 1)]
+
+
+@pytest.mark.parametrize("handler", [PYTHON_WAITING, JAVASCRIPT_WAITING], ids=["py", "ts"])
+def test_a_partition_whose_group_is_ahead_holds_up_no_commit_of_another(cluster, handler, tmp_path):
+    topic, go = cluster.topic(2, keys=None), tmp_path / "go"
+    for partition, file in [(0, go), (0, tmp_path / "never"), (1, go)]:
+        cluster.quipu("append", topic, "-p", partition, "--key", "k", input=f'"{file}"\n')
+
+    def offsets():
+        return [it["offset"] for it in cluster.call("GET", f"groups/{topic}/offsets")["offsets"]]
+
+    with subprocess.Popen([*handler, topic], env=cluster.env, stdout=subprocess.PIPE) as process:
+        try:
+            # One line for each partition, which two threads may mix.
+            assert process.stdout.read(2 * len("waiting\n"))
+            # As a poll does that finds only erased events.
+            commit = cluster.call("POST", f"groups/{topic}/members/w/poll", {"topic": topic})
+            ahead = {"offsets": [{"topic": topic, "partition": 0, "offset": 2}]}
+            cluster.call("POST", f"groups/{topic}/commit", commit["commit"] | ahead)
+            go.touch()
+            until(lambda: offsets() == [2, 1], 20)
+        finally:
+            process.kill()

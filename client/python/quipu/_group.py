@@ -93,13 +93,27 @@ class Member(Generic[C]):
         for end in commit["offsets"]:
             end["offset"] = first_unhandled.get(end["partition"], end["offset"])
         self._unhandled.clear()
+        yield from self._commit_offsets(commit, commit["offsets"])
+        commit["offsets"] = []
+
+    def _commit_offsets(self, committer: dict[str, Any], offsets: list[Any]) -> Steps[None]:
+        """It is no error if the session has ended, or the group is ahead."""
         try:
-            if commit["offsets"]:
-                yield from self._client._call("POST", f"{self._group}/commit", body=commit)
+            if offsets:
+                body = committer | {"offsets": offsets}
+                yield from self._client._call("POST", f"{self._group}/commit", body=body)
         except QuipuError as error:
+            plain = [
+                {name: it[name] for name in ("topic", "partition", "offset")} for it in offsets
+            ]
             if error.code in SESSION_ENDED:
                 warn(f"events will be delivered again, since the session ended: {error}")
-            # An atomic append may have committed the event before its handler failed.
+            # A full coordinator has no room for metadata.
+            elif error.code == "GROUP_FULL" and any("metadata" in it for it in offsets):
+                yield from self._commit_offsets(committer, plain)
             elif error.code != "OFFSET_REGRESSION":
                 raise
-        commit["offsets"] = []
+            # A poll or an atomic append is ahead in some partition, which must not hold up others.
+            elif len(offsets) > 1:
+                for offset in offsets:
+                    yield from self._commit_offsets(committer, [offset])

@@ -20,7 +20,7 @@ from ._callbacks import refuse_unrun, with_stack
 from ._calls import Moment, describe_topic, segment
 from ._dead_letters import DeadLetters, Json, ReplacedError, Run, Sequence, sequence_of
 from ._errors import NotFoundError, PermanentError, QuipuError, UnavailableError
-from ._group import SESSION_ENDED, Member
+from ._group import Member
 from ._progress import Progress
 from ._session import Session, warn, warn_of_outage
 from ._types import Event, Topic, event_of
@@ -342,29 +342,11 @@ class Processor(Member[Session]):
             | ({"metadata": metadata} if metadata else {})
             for at, (offset, metadata) in commits.items()
         ]
-        # A poll commits past what a filter leaves out, so each of these may be behind by itself.
-        for some in [[it] for it in offsets] if self._poll["where"] or not offsets else [offsets]:
-            await self._commit_offsets(some)
+        await self._run(self._commit_offsets(self._committer, offsets))
         for at, commit in commits.items():
             if commit[0] > self._progress[at].committed[0]:
                 self._letters.stuck.discard(at)
             self._progress[at].committed = commit
-
-    async def _commit_offsets(self, offsets: list[Json]) -> None:
-        try:
-            body = self._committer | {"offsets": offsets}
-            await self._call("POST", f"{self._group}/commit", body=body)
-        except QuipuError as error:
-            plain = [
-                {name: it[name] for name in ("topic", "partition", "offset")} for it in offsets
-            ]
-            if error.code in SESSION_ENDED:
-                warn(f"events will be delivered again, since the session ended: {error}")
-            # A full coordinator has no room for metadata.
-            elif error.code == "GROUP_FULL" and plain != offsets:
-                await self._commit_offsets(plain)
-            elif error.code != "OFFSET_REGRESSION":
-                raise
 
     async def _metadata(self) -> dict[int, str | None]:
         """Of each partition's last commit."""

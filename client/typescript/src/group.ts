@@ -112,8 +112,13 @@ export async function commit(
     await transport.call("POST", `${path}/commit`, { body: stringifyJson(request) });
   } catch (error) {
     if (!(error instanceof QuipuError)) throw error;
-    // An atomic append may have committed the event before its handler failed.
-    if (error.code === "OFFSET_REGRESSION") return;
+    if (error.code === "OFFSET_REGRESSION") {
+      // A poll or an atomic append is ahead in some partition, which must not hold up others.
+      for (const offset of request.offsets.length > 1 ? request.offsets : []) {
+        await commit(transport, path, { ...request, offsets: [offset] });
+      }
+      return;
+    }
     // An older node knows no metadata, and a full coordinator has no room for it.
     const hasMetadata = request.offsets.some((it) => it.metadata);
     if (hasMetadata && ["INVALID_ARGUMENT", "GROUP_FULL"].includes(error.code)) {

@@ -327,10 +327,7 @@ export class Processor<Data> {
       const uncommitted = progress.uncommitted();
       return uncommitted ? [{ topic: this.topic, partition, ...uncommitted }] : [];
     });
-    // A poll commits past what a filter leaves out, so each of these may be behind by itself.
-    for (const some of this.#options.where ? offsets.map((it) => [it]) : [offsets]) {
-      await commit(this.transport, this.#group, { ...this.#committer, offsets: some });
-    }
+    await commit(this.transport, this.#group, { ...this.#committer, offsets });
     for (const it of offsets) {
       const progress = this.#progress.get(it.partition)!;
       if (it.offset > progress.committed.offset) this.#letters.stuck.delete(it.partition);
