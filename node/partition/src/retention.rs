@@ -6,6 +6,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Partition;
+use crate::cleaner::next_step::{NeededEntries, RetentionStep, retention_step};
 use node_raft::Role;
 use node_runtime::limits;
 
@@ -51,9 +52,8 @@ impl Partition {
         }
         // A full disk stops all appends, which is worse than a transfer that begins again.
         let is_disk_low = self.context.linearizer.liveness.any_disk_low();
-        let purge_limit = self.raft.purge_limit().filter(|_| !is_disk_low).unwrap_or(u64::MAX);
-        // With blocks it only trims, and the entries stay.
-        let backed_up_end = if view.sealed.is_some() { u64::MAX } else { self.purgeable_end() };
+        let transfer_last = self.raft.purge_limit().filter(|_| !is_disk_low).unwrap_or(u64::MAX);
+        let needed = NeededEntries { transfer_last, backup_end: self.purgeable_end() };
         if !self.context.linearizer.liveness.clock_is_trusted() {
             tracing::warn!(group = %self.group(), "retention waits: the clocks disagree");
             return;
@@ -67,34 +67,26 @@ impl Partition {
         let by_clock = checkpoint_to_advance_to(log, retention, now_ms);
         let checkpoint_time =
             ahead.time_for_checkpoint(view.checkpoint_clock, retention, now_ms, at);
-        let checkpoint_index =
-            match by_clock.max(ahead.checkpoint_to_advance_to(log, retention, at)) {
-                Some(checkpoint_index) if config.keys_indexed => {
-                    let last = view.checkpoints.get(limits::KEYED_CHECKPOINTS_PASSED_MAX - 1);
-                    last.map_or(checkpoint_index, |last| last.position.index.min(checkpoint_index))
-                }
-                Some(checkpoint_index) => checkpoint_index,
-                None if checkpoint_time.is_some()
-                    || view.checkpoint_clock.wants_checkpoint(retention, now_ms) =>
-                {
-                    0
-                }
-                None => return,
-            };
-        let stable = view.checkpoints.iter().take_while(|it| it.next_offset <= view.stable_offset);
-        let indexes = stable.map(|checkpoint| checkpoint.position.index);
-        let allowed = indexes
-            .take_while(|index| *index <= purge_limit && *index < backed_up_end)
-            .last()
-            .unwrap_or(0);
-        let checkpoint_index = checkpoint_index.min(allowed);
+        let expired_index = match by_clock.max(ahead.checkpoint_to_advance_to(log, retention, at)) {
+            Some(checkpoint_index) if config.keys_indexed => {
+                let last = view.checkpoints.get(limits::KEYED_CHECKPOINTS_PASSED_MAX - 1);
+                last.map_or(checkpoint_index, |last| last.position.index.min(checkpoint_index))
+            }
+            Some(checkpoint_index) => checkpoint_index,
+            None if checkpoint_time.is_some()
+                || view.checkpoint_clock.wants_checkpoint(retention, now_ms) =>
+            {
+                0
+            }
+            None => return,
+        };
         let time = self.stamp(now_ms).max(checkpoint_time.unwrap_or_default());
-        let target = view.checkpoints.iter().find(|it| it.position.index == checkpoint_index);
-        // With blocks, the cleaner frees what is trimmed.
-        let command = match target.filter(|_| view.sealed.is_some()) {
-            Some(target) if target.next_offset <= view.log_start => return,
-            Some(target) => LogCommand::Trim(Trim { time, before: target.next_offset }).encode(),
-            None => LogCommand::AdvanceStart(AdvanceStart { time, checkpoint_index }).encode(),
+        let command = match retention_step(&view, expired_index, needed) {
+            RetentionStep::Wait => return,
+            RetentionStep::Trim { before } => LogCommand::Trim(Trim { time, before }).encode(),
+            RetentionStep::Purge { checkpoint_index } => {
+                LogCommand::AdvanceStart(AdvanceStart { time, checkpoint_index }).encode()
+            }
         };
         self.activity.touch();
         let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;

@@ -10,7 +10,7 @@
 mod expiry;
 mod key_map;
 mod mend;
-mod next_step;
+pub(crate) mod next_step;
 mod pacer;
 mod pass;
 mod policy;

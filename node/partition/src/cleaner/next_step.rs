@@ -27,6 +27,44 @@ pub(super) enum NextStep {
     CompactOnceDirty(Compaction),
 }
 
+/// What a pass does, once it has its checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum PassState {
+    /// Copies the end of the log into remote segments. The entries stay, as the local copy.
+    Uploading,
+    /// Moves the end of the log into local blocks.
+    Sealing,
+    /// Also rewrites all blocks, without compaction.
+    Rewriting,
+    /// Also leaves out superseded records. Those that are too new stay in the log.
+    Compacting(Compaction),
+    /// The same, but an erasure needs all records up to the checkpoint in blocks.
+    CompactingAndErasing(Compaction),
+}
+
+/// What retention proposes.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum RetentionStep {
+    Wait,
+    /// Hides the records of a partition with blocks. The cleaner then frees them.
+    Trim {
+        before: u64,
+    },
+    /// Purges the log through that checkpoint. With 0, it may only make a new checkpoint.
+    Purge {
+        checkpoint_index: u64,
+    },
+}
+
+/// The entries that others still need.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NeededEntries {
+    /// A replica that is being copied needs those after this index.
+    pub(crate) transfer_last: u64,
+    /// The backup lacks those from this index on.
+    pub(crate) backup_end: u64,
+}
+
 /// What keeps sealed entries in the log.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct PurgeBounds {
@@ -102,6 +140,67 @@ fn next_seal(
     let local_ms =
         policy.local_retention.ms.map_or(u64::MAX, |ms| ms.max(policy.backup_interval_ms));
     NextStep::SealOnceOld { offset, age_ms: config.checkpoint_list.ms.min(local_ms) }
+}
+
+impl PassState {
+    pub(super) fn of(kind: PassKind, policy: &CleanPolicy, is_erasing: bool) -> Self {
+        match (kind, policy.compaction) {
+            (PassKind::Seal, _) if policy.uploads => Self::Uploading,
+            (PassKind::Seal, _) => Self::Sealing,
+            (PassKind::Full, None) => Self::Rewriting,
+            (PassKind::Full, Some(settings)) if is_erasing => Self::CompactingAndErasing(settings),
+            (PassKind::Full, Some(settings)) => Self::Compacting(settings),
+        }
+    }
+
+    /// An earlier checkpoint at which the pass ends, if it need not reach its own at `end`.
+    pub(super) fn early_end(
+        self,
+        view: &PartitionView,
+        policy: &CleanPolicy,
+        compacted_end: u64,
+        end: u64,
+    ) -> Option<CheckpointSummary> {
+        let sealed_end = view.block_offsets().end;
+        let mut checkpoints = view.checkpoints.iter().copied();
+        let enough = match self {
+            Self::Compacting(_) => {
+                checkpoints.find(|next| next.next_offset >= compacted_end.max(sealed_end))
+            }
+            Self::Uploading => {
+                let step_bytes = (policy.config.checkpoint_list.bytes)
+                    .clamp(limits::REMOTE_SEGMENT_BYTES, u32::MAX.into());
+                let bytes = view.bytes_total - view.unsealed_bytes()
+                    + limits::CHECKPOINTS_UPLOADED_AT_ONCE * step_bytes;
+                checkpoints.find(|next| next.bytes_total >= bytes && next.next_offset > sealed_end)
+            }
+            Self::Sealing | Self::Rewriting | Self::CompactingAndErasing(_) => None,
+        };
+        enough.filter(|checkpoint| checkpoint.next_offset < end)
+    }
+}
+
+/// What to propose if the records before the checkpoint at `expired_index` are past the retention.
+pub(crate) fn retention_step(
+    view: &PartitionView,
+    expired_index: u64,
+    needed: NeededEntries,
+) -> RetentionStep {
+    let has_blocks = view.sealed.is_some();
+    let is_free = |checkpoint: &&CheckpointSummary| {
+        let index = checkpoint.position.index;
+        checkpoint.next_offset <= view.stable_offset
+            && index <= needed.transfer_last
+            && (has_blocks || index < needed.backup_end)
+    };
+    let last = view.checkpoints.iter().take_while(is_free).last();
+    let checkpoint_index = expired_index.min(last.map_or(0, |last| last.position.index));
+    let target = view.checkpoints.iter().find(|next| next.position.index == checkpoint_index);
+    match target.filter(|_| has_blocks) {
+        Some(target) if target.next_offset <= view.log_start => RetentionStep::Wait,
+        Some(target) => RetentionStep::Trim { before: target.next_offset },
+        None => RetentionStep::Purge { checkpoint_index },
+    }
 }
 
 /// The checkpoint up to which the log may be purged, because blocks have its records.
@@ -295,6 +394,66 @@ mod tests {
         for (name, changes, end) in table {
             let Case { view, bounds, .. } = case(changes);
             assert_eq!(purge_target(&view, bounds).map(|last| last.next_offset), *end, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_pass_ends_early_only_if_no_erasure_needs_its_records() {
+        use PassState::{Compacting, CompactingAndErasing, Rewriting, Sealing, Uploading};
+        let [seal, full] = [PassKind::Seal, PassKind::Full];
+        let large: Change = |case| {
+            for checkpoint in Arc::make_mut(&mut case.view.checkpoints) {
+                checkpoint.bytes_total <<= 30;
+            }
+            case.sealed.offsets.end = 10;
+        };
+        let table: &[(_, &[Change], _, _, _)] = &[
+            (seal, &[COMPACTS], true, Sealing, None),
+            (seal, &[UPLOADS], false, Uploading, None),
+            (seal, &[UPLOADS, large], false, Uploading, Some(20)),
+            (full, &[UPLOADS], true, Rewriting, None),
+            (full, &[COMPACTS], false, Compacting(COMPACTION), Some(30)),
+            (full, &[COMPACTS], true, CompactingAndErasing(COMPACTION), None),
+        ];
+        for (kind, changes, is_erasing, state, end) in table {
+            let Case { view, policy, .. } = case(changes);
+            assert_eq!(PassState::of(*kind, &policy, *is_erasing), *state);
+            let early = state.early_end(&view, &policy, 15, 40);
+            assert_eq!(early.map(|checkpoint| checkpoint.next_offset), *end, "{state:?}");
+        }
+    }
+
+    #[test]
+    fn retention_spares_what_a_transaction_a_transfer_or_the_backup_needs() {
+        let purge = |checkpoint_index| RetentionStep::Purge { checkpoint_index };
+        let none = u64::MAX;
+        let table: &[(_, &[Change], _, _, _)] = &[
+            ("expired", &[], false, [none, none], purge(300)),
+            (
+                "a transaction",
+                &[|case| case.view.stable_offset = 29],
+                false,
+                [none, none],
+                purge(200),
+            ),
+            ("a transfer", &[], false, [200, none], purge(200)),
+            ("the backup", &[], false, [none, 200], purge(100)),
+            ("no backup yet", &[], false, [none, 0], purge(0)),
+            ("blocks", &[], true, [none, 0], RetentionStep::Trim { before: 30 }),
+            (
+                "trimmed",
+                &[|case| case.view.log_start = 30],
+                true,
+                [none, none],
+                RetentionStep::Wait,
+            ),
+        ];
+        for (name, changes, has_blocks, [transfer_last, backup_end], step) in table.iter().copied()
+        {
+            let Case { mut view, .. } = case(changes);
+            view.sealed = view.sealed.filter(|_| has_blocks);
+            let needed = NeededEntries { transfer_last, backup_end };
+            assert_eq!(retention_step(&view, 300, needed), step, "{name}");
         }
     }
 }

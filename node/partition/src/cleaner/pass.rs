@@ -1,7 +1,5 @@
 //! One pass of the cleaner: makes a checkpoint, maps the new keys, rewrites the blocks, seals the
-//! log up to a checkpoint, and purges it there.
-//!
-//! A pass that only seals into the object store purges nothing: the entries stay as the local copy.
+//! log up to a checkpoint, and purges it there. [`PassState`] says which of these it does.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,6 +13,7 @@ use node_core::zoo::{self, Bug};
 use tokio::time::{Instant, sleep};
 
 use super::key_map::KeyMap;
+use super::next_step::PassState;
 use super::pacer::Pacer;
 use super::rewriter::Rewriter;
 use super::upload::{Origin, Upload};
@@ -51,20 +50,18 @@ pub(super) async fn run(
     if policy.uploads {
         partition.context.archive.check_up()?;
     }
-    let is_copy = policy.uploads && kind == PassKind::Seal;
     let found = begin(partition, begun).await?;
-    if !is_copy {
+    if PassState::of(kind, policy, false) != PassState::Uploading {
         await_backup(partition, policy, found)
             .await
             .inspect_err(|_| *begun = Some(Box::new(found)))?;
     }
-    let Begun { mut checkpoint, generation, erasure_id } = found;
+    let Begun { checkpoint, generation, erasure_id } = found;
     let view = partition.view();
     let sealed = view.sealed.clone().unwrap_or_default();
-    let was_full = kind == PassKind::Full;
     if sealed.generation != generation
         || (view.is_remote() && !policy.uploads)
-        || (!was_full && policy.outdates(&sealed))
+        || (kind == PassKind::Seal && policy.outdates(&sealed))
     {
         return Err(CleanError::Overtaken);
     }
@@ -73,57 +70,55 @@ pub(super) async fn run(
         return Err(ReadError::KeyIndexBehind { offsets: unindexed }.into());
     }
     let is_erasing = erasure_id > sealed.last_pass.erased_id_last || sealed.erased.has_inherited();
-    let is_urgent =
-        policy.compaction.is_none() || policy.config.has_proofs() || is_erasing || is_copy;
-    let mut pass = Pass { is_urgent, ..Pass::new(partition, kind, policy, term, generation) };
-    if was_full {
+    let state = PassState::of(kind, policy, is_erasing);
+    let mut pass = Pass::new(partition, kind, policy, term, generation);
+    pass.is_urgent = policy.compaction.is_none()
+        || policy.config.has_proofs()
+        || is_erasing
+        || state == PassState::Uploading;
+
+    let cleaner = partition.cleaner();
+    let mut result = PassResult { was_full: false, has_pointers: false, ..sealed.last_pass };
+    if kind == PassKind::Full {
         // The pass ends the use of these records in the log, and keeps the segments that it can.
-        partition
-            .cleaner()
-            .confirm_offsets(view.sealed_end().max(sealed.offsets.start)..sealed.offsets.end)
-            .await?;
+        let leaving = view.sealed_end().max(sealed.offsets.start)..sealed.offsets.end;
+        cleaner.confirm_offsets(leaving).await?;
+        result = PassResult {
+            was_full: true,
+            has_pointers: policy.config.keys_indexed,
+            erased_id_last: erasure_id,
+            compacted_bytes: 0,
+            tombstone_ms: None,
+            ..result
+        };
     }
-    let mut result = PassResult { was_full, has_pointers: false, ..sealed.last_pass };
-    let compaction = policy.compaction.filter(|_| was_full);
     let start = result.compacted_end.max(sealed.log_start);
-    let records = compaction.map_or(0, |_| checkpoint.next_offset.saturating_sub(start));
-    let mut map = KeyMap::new(start, records).map_err(|_| CleanError::NoMemory)?;
-    if let Some(compaction) = compaction {
-        let end = partition.cleaner().new_records(&view, &sealed, compaction).await?.closed_end;
-        map = pass.map_keys(map, end.min(checkpoint.next_offset)).await?;
-        result.compacted_end = map.offsets.end;
-        // Records that this pass does not compact stay in the log, unless an erasure needs them.
-        let needed = map.offsets.end.max(sealed.offsets.end);
-        let enough = view.checkpoints.iter().find(|candidate| candidate.next_offset >= needed);
-        checkpoint = *enough
-            .filter(|candidate| !is_erasing && candidate.next_offset < checkpoint.next_offset)
-            .unwrap_or(&checkpoint);
-    } else if is_copy {
-        let bytes = limits::CHECKPOINTS_UPLOADED_AT_ONCE
-            * limits::REMOTE_SEGMENT_BYTES
-                .max(policy.config.checkpoint_list.bytes.min(u64::from(u32::MAX)));
-        let enough = view.bytes_total - view.unsealed_bytes() + bytes;
-        let near = view.checkpoints.iter().find(|candidate| {
-            candidate.bytes_total >= enough && candidate.next_offset > sealed.offsets.end
-        });
-        checkpoint = *near
-            .filter(|candidate| candidate.next_offset < checkpoint.next_offset)
-            .unwrap_or(&checkpoint);
-    } else if !policy.uploads {
-        partition.cleaner().check_space(view.unsealed_bytes())?;
-    }
-    if was_full {
-        (result.compacted_bytes, result.tombstone_ms) = (0, None);
-        (result.erased_id_last, result.has_pointers) = (erasure_id, policy.config.keys_indexed);
-    }
+    let new_map = |records| KeyMap::new(start, records).map_err(|_| CleanError::NoMemory);
+    let map = match state {
+        PassState::Compacting(compaction) | PassState::CompactingAndErasing(compaction) => {
+            let map = new_map(checkpoint.next_offset.saturating_sub(start))?;
+            let end = cleaner.new_records(&view, &sealed, compaction).await?.closed_end;
+            let map = pass.map_keys(map, end.min(checkpoint.next_offset)).await?;
+            result.compacted_end = map.offsets.end;
+            map
+        }
+        PassState::Sealing | PassState::Rewriting if !policy.uploads => {
+            cleaner.check_space(view.unsealed_bytes())?;
+            new_map(0)?
+        }
+        PassState::Uploading | PassState::Sealing | PassState::Rewriting => new_map(0)?,
+    };
+    let early_end = state.early_end(&view, policy, map.offsets.end, checkpoint.next_offset);
+    let checkpoint = early_end.unwrap_or(checkpoint);
     if checkpoint.position.index > generation {
         result.copied_bytes = 0;
     }
+
     let rewriter =
         Rewriter::new(sealed.clone(), policy, map, result, partition.context.clock.now_ms());
     let result = pass.rewrite(Box::new(rewriter), &sealed, checkpoint.next_offset).await?;
-    if is_copy {
-        return partition.cleaner().merge_segments(policy.config.retention_in_force()).await;
+    if state == PassState::Uploading {
+        return cleaner.merge_segments(policy.config.retention_in_force()).await;
     }
     let checkpoint_index = checkpoint.position.index;
     pass.wait_for_followers(checkpoint_index).await;
