@@ -132,8 +132,6 @@ pub use consumer::{Consumer, ConsumerConfig, Missed, OutOfRange, StartAt};
 /// For the nodes, which keep an index for the members that call their HTTP API. No stable API.
 #[doc(hidden)]
 pub use copies::Original;
-#[doc(hidden)]
-pub use dead_letters::index as letter_index;
 pub use dead_letters::{
     DeadLetter, DeadLetterError, DeadLetterList, DeadLetterStatus, DeadLetters,
 };
@@ -163,3 +161,5 @@ pub use quipu_proto::v1::{
 pub use quipu_secure::Secret;
 pub use read::{FetchOptions, Fetched, Offsets, Position, ReadLevel};
 pub use record::{AppendRecord, ConsumedRecord, ProduceRecord, TopicPartition};
+#[doc(hidden)]
+pub use {dead_letters::index as letter_index, events::json::JsonParts};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::{DeadLetter, DeadLetterStatus};
-use crate::{AppendRecord, ConsumedRecord, EventReader, NewEvent};
+use crate::{AppendRecord, ConsumedRecord, EventReader, JsonParts, NewEvent};
 
 /// Longer errors are cut.
 const ERROR_BYTES_MAX: usize = 2_000;
@@ -145,38 +145,27 @@ pub(super) fn record_of_event(json: &str) -> Option<ConsumedRecord> {
 impl Event {
     fn of(original: &ConsumedRecord, reader: &EventReader) -> Event {
         let record = original.in_binary_mode(&reader.event(original));
-        let text = |bytes: &Bytes| str::from_utf8(bytes).ok().map(str::to_owned);
-        let (key, data) = (record.key.as_ref().and_then(text), data_of(&record));
-        let base64 = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| BASE64.encode(bytes));
+        let (key, key_base64) = JsonParts::text_or_base64(record.key.as_deref());
+        let mut parts = JsonParts::of(&record, record.header(CONTENT_TYPE));
+        let mut event = Event::default();
+        for (name, attribute) in event.attributes() {
+            *attribute = parts.take(name);
+        }
+        let JsonParts { data, data_base64, headers, headers_base64, headers_repeated } = parts;
         let mut event = Event {
             topic: record.topic.clone(),
             partition: record.partition,
             offset: record.offset,
-            key_base64: key.is_none().then(|| base64(&record.key)).flatten(),
             key,
-            data_base64: data.is_none().then(|| base64(&record.value)).flatten(),
+            key_base64,
             data,
-            ..Event::default()
+            data_base64,
+            headers,
+            headers_base64,
+            headers_repeated,
+            ..event
         };
-        for header in &record.headers {
-            let name = header.name_lossy().into_owned();
-            match (&header.value, header.value.as_ref().and_then(text)) {
-                (Some(bytes), None) => {
-                    drop(event.headers_base64.insert(name, BASE64.encode(bytes)))
-                }
-                (_, text) => {
-                    if let Some(earlier) = event.headers.insert(name.clone(), text) {
-                        event.headers_repeated.entry(name).or_default().push(earlier);
-                    }
-                }
-            }
-        }
-        let mut headers = std::mem::take(&mut event.headers);
-        for (name, attribute) in event.attributes() {
-            *attribute = headers.remove(name).flatten();
-        }
-        headers.retain(|name, _| name != SPEC_VERSION && !name.starts_with("quipu_ce_"));
-        event.headers = headers;
+        let base64 = |bytes: &Option<Bytes>| bytes.as_ref().map(|bytes| BASE64.encode(bytes));
         event.time = event.time.or_else(|| Some(quipu_event::rfc3339(record.timestamp_ms)));
         let header = |it: &Header| (BASE64.encode(&it.name), base64(&it.value));
         let is_small_json = |it: &RawValue| !it.get().starts_with('"') && it.get().len() < 1 << 20;
@@ -263,19 +252,6 @@ impl Event {
             (names::CORRELATION, &mut self.correlationid),
         ]
     }
-}
-
-/// Returns JSON as it is, other text as a string, and `None` for bytes.
-fn data_of(record: &ConsumedRecord) -> Option<Box<RawValue>> {
-    let content_type = record.header(CONTENT_TYPE).unwrap_or_default();
-    let is = |form: &str, prefix: &str| {
-        record.header("quipu_ce_data") == Some(form.as_bytes())
-            || content_type.starts_with(prefix.as_bytes())
-    };
-    let text = str::from_utf8(record.value.as_ref()?).ok();
-    let text = text.filter(|_| !is("base64", "application/octet-stream"))?;
-    let json = serde_json::from_str(text).ok().filter(|_| !is("text", "text/plain"));
-    json.or_else(|| to_raw_value(text).ok())
 }
 
 /// Returns the bytes that a text or base64 stands for, if any; `None` if that is no base64.

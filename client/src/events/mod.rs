@@ -7,6 +7,7 @@
 //! - `trace` follows the links from one event.
 
 mod find;
+pub(crate) mod json;
 mod new;
 mod reader;
 mod select;

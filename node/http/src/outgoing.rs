@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use jiff::Timestamp;
 use quipu_batch::names;
+use quipu_client::JsonParts;
 use quipu_event::rfc3339_ms;
 use quipu_query::json::{depth, on_one_line};
 use serde::Serialize;
@@ -70,8 +69,8 @@ pub(crate) struct Key {
 
 impl Key {
     pub(crate) fn of(bytes: Option<&[u8]>) -> Key {
-        let key = text(bytes);
-        Key { key_base64: bytes.filter(|_| key.is_none()).map(|it| BASE64.encode(it)), key }
+        let (key, key_base64) = JsonParts::text_or_base64(bytes);
+        Key { key, key_base64 }
     }
 }
 
@@ -86,29 +85,16 @@ impl Event {
     pub(crate) fn of(
         node_gateway::Event { record, error, is_decoded, cause }: &node_gateway::Event,
     ) -> Event {
-        let (mut headers, mut headers_base64) = (BTreeMap::new(), BTreeMap::new());
-        let mut headers_repeated: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for header in &record.headers {
-            let name = String::from_utf8_lossy(&header.name).into_owned();
-            match (text(header.value.as_deref()), &header.value) {
-                (None, Some(bytes)) => headers_base64.extend([(name, BASE64.encode(bytes))]),
-                (text, _) => {
-                    if let Some(earlier) = headers.insert(name.clone(), text) {
-                        headers_repeated.entry(name).or_default().push(earlier);
-                    }
-                }
-            }
+        let mut parts =
+            JsonParts::of(record, record.header("content-type").filter(|_| !is_decoded));
+        let mut data = parts.data.take();
+        // A line break would end a server-sent event.
+        if let Some(json) = data.take_if(|json| has_line_break(json.get().as_bytes())) {
+            data = serde_json::from_slice(&on_one_line(json.get().as_bytes())).ok();
         }
-        let mut take = |name: &str| headers.remove(name).flatten();
-        for own in ["ce_specversion", "quipu_ce_json", "quipu_ce_null"] {
-            take(own);
-        }
+        let mut take = |name: &str| parts.take(name);
         let time = take("ce_time").filter(|time| rfc3339_ms(time).is_some());
         let timestamp = || Some(Timestamp::from_millisecond(record.timestamp_ms).ok()?.to_string());
-        let form = take("quipu_ce_data");
-        let value = record.value.as_deref();
-        let content_type = record.header("content-type").filter(|_| !is_decoded);
-        let mut data = value.and_then(|value| json_of(value, form.as_deref(), content_type));
         let mut error = error.as_ref().map(ToString::to_string);
         if let Some(deep) = data.take_if(|json| depth(json.get().as_bytes()) > DATA_DEPTH_MAX) {
             data = serde_json::value::to_raw_value(deep.get()).ok();
@@ -129,32 +115,18 @@ impl Event {
             causationid: take(names::CAUSE).or_else(|| text(links.cause)),
             correlationid: take(names::CORRELATION).or_else(|| text(links.correlation)),
             cause: *cause,
-            data_base64: value.filter(|_| data.is_none()).map(|value| BASE64.encode(value)),
             data,
-            headers,
-            headers_base64,
-            headers_repeated,
+            data_base64: parts.data_base64,
+            headers: parts.headers,
+            headers_base64: parts.headers_base64,
+            headers_repeated: parts.headers_repeated,
             error,
         }
     }
 }
 
-/// Returns `None` for bytes. `form` is what `quipu_query::cloudevents` has noted of the data.
-fn json_of(value: &[u8], form: Option<&str>, content_type: Option<&[u8]>) -> Option<Box<RawValue>> {
-    let has_type = |prefix: &[u8]| content_type.is_some_and(|text| text.starts_with(prefix));
-    if form == Some("base64") || has_type(b"application/octet-stream") {
-        return None;
-    }
-    let text = str::from_utf8(value).ok()?;
-    let is_text = form == Some("text") || has_type(b"text/plain");
-    match serde_json::from_str::<&RawValue>(text).ok().filter(|_| !is_text) {
-        // A line break would end a server-sent event.
-        Some(_) if value.contains(&b'\n') || value.contains(&b'\r') => {
-            serde_json::from_slice(&on_one_line(value)).ok()
-        }
-        Some(json) => Some(json.to_owned()),
-        None => serde_json::value::to_raw_value(text).ok(),
-    }
+fn has_line_break(json: &[u8]) -> bool {
+    json.contains(&b'\n') || json.contains(&b'\r')
 }
 
 fn text(bytes: Option<&[u8]>) -> Option<String> {
