@@ -83,7 +83,6 @@ if [ "$(uname -s)" = Linux ]; then
   have_clang_headers || export QUIPU_LIBCLANG_HEADERS=no
 fi
 cargo fetch --locked --quiet
-bash scripts/patch-openraft.sh
 bash scripts/build-rocksdb.sh
 bash scripts/build-console.sh
 echo "deps: ready"

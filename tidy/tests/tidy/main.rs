@@ -178,7 +178,6 @@ fn is_left_out(name: &str) -> bool {
     name == ".git"
         || name == ".quipu"
         || name == ".cargo/rocksdb.toml"
-        || name == ".cargo/openraft.toml"
         || ["target", "corpus", "artifacts"].iter().any(|dir| name == format!("node/fuzz/{dir}"))
         || name == "target"
         || name.starts_with("target-")

@@ -72,10 +72,8 @@ pub const TAILS_BYTES_MAX: usize = 64 << 20;
 /// What each group may keep beyond that limit, until it is quiesced.
 pub const TAIL_BYTES_MIN: usize = 8 << 10;
 
-/// The memory that is planned for a replica: an active leader's, with room for a failover. As
-/// published, openraft allocates queues that a replica in use touches all of (docs/adr/0017).
-pub const REPLICA_MEMORY_BYTES: u64 =
-    if option_env!("QUIPU_OPENRAFT_PATCHED").is_some() { 128 << 10 } else { 1_536 << 10 };
+/// The memory that is planned for a replica: an active leader's, with room for a failover.
+pub const REPLICA_MEMORY_BYTES: u64 = 128 << 10;
 /// The memory that is planned for the program, the newest entries and the responses to reads.
 pub const BASE_MEMORY_BYTES: u64 = 384 << 20;
 
