@@ -75,6 +75,17 @@ pub enum Partitioner {
     Crc32,
 }
 
+impl Partitioner {
+    /// The number of the partition in which clients look for `key`.
+    #[must_use]
+    pub fn partition_of(partitioner: Option<Partitioner>, key: &[u8], count: u32) -> u32 {
+        match partitioner {
+            None | Some(Partitioner::Murmur2) => quipu_batch::partition_of_key(key, count),
+            Some(Partitioner::Crc32) => quipu_batch::partition_of_key_crc32(key, count),
+        }
+    }
+}
+
 /// Which timestamps a topic's records get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TimestampSettings {

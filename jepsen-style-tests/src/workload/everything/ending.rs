@@ -30,7 +30,7 @@ impl Session {
         for topic in 0..TOPICS.len() {
             let mut own = self.fork();
             let settle = async move || own.settle(topic).map(Ok).await;
-            if !self.require("topic-not-replaced", DONE_WITHIN * 2, settle).await {
+            if !require(&self, "topic-not-replaced", DONE_WITHIN * 2, settle).await {
                 return;
             }
         }
@@ -40,9 +40,9 @@ impl Session {
             tokio::select! {
                 biased;
                 () = rules => {}
-                () = self.fork().await_rules().boxed_local() => {}
+                () = await_rules(self.fork()).boxed_local() => {}
             }
-            self.try_edges().boxed_local().await;
+            try_edges(&mut self).boxed_local().await;
         };
         tokio::select! {
             biased;
@@ -50,153 +50,151 @@ impl Session {
             () = handler.boxed_local() => {}
         }
     }
+}
 
-    async fn try_edges(&mut self) {
-        self.ask_until_answered().await;
-        for topic in 0..TOPICS.len() {
-            self.require("handler-stalled", DONE_WITHIN, async || self.await_handler(topic).await)
-                .await;
-        }
-        let topic = self.worker.rng.usize(..TOPICS.len());
-        self.time_end_offset(topic).boxed_local().await;
-        if self.shared.plan.has(Feature::Erasure) {
-            // Its key is most likely that of the partition's last record.
-            self.erase(1 - topic).boxed_local().await;
-        }
-        if self.shared.plan.has(Feature::Compaction) {
-            self.compact_soon(topic).await;
-            let key = self.worker.rng.u32(..KEYS);
-            self.append_one(topic, key, true).await;
-            sleep(COMPACTS_WITHIN).await;
-        }
-        if !self.shared.model.borrow().erasures.is_empty() {
-            let complete = async || {
-                let erasures = self.client.admin().integrity().await?.erasures;
-                let open = erasures.iter().find(|it| it.done_ms.is_none());
-                ensure!(open.is_none(), "{open:?}");
-                Ok(())
-            };
-            if self.require("erasure-not-complete", DONE_WITHIN * 2, complete).await {
-                drop(self.note_copies(true).boxed_local().await);
-            }
-        }
-        self.ask_until_answered().await;
-        for topic in 0..TOPICS.len() {
-            self.settle(topic).await;
-        }
+async fn try_edges(session: &mut Session) {
+    ask_until_answered(session).await;
+    for topic in 0..TOPICS.len() {
+        require(session, "handler-stalled", DONE_WITHIN, async || {
+            await_handler(session, topic).await
+        })
+        .await;
     }
-
-    async fn ask_until_answered(&mut self) {
-        let mut questions = Vec::new();
-        for topic in 0..TOPICS.len() {
-            self.settle(topic).await;
-            for (path, it) in
-                Feature::paths().flat_map(|path| (0..PARTITIONS).map(move |it| (path, it)))
-            {
-                questions.push((self.fork(), path, (topic, it)));
-            }
-        }
-        let answers = join_all(questions.into_iter().map(|(mut own, path, place)| {
-            let answer = retry(DONE_WITHIN, async move || own.fork().ask(path, place).await);
-            answer
-                .map(move |it| it.err().map(|it| format!("{path:?} of {place:?}: {it:#}")))
-                .boxed_local()
-        }));
-        let failures = Vec::from_iter(answers.await.into_iter().flatten());
-        if !failures.is_empty() {
-            self.shared.report("read-path-fails", failures.join("; "));
-        }
+    let topic = session.worker.rng.usize(..TOPICS.len());
+    time_end_offset(session, topic).boxed_local().await;
+    if session.shared.plan.has(Feature::Erasure) {
+        // Its key is most likely that of the partition's last record.
+        session.erase(1 - topic).boxed_local().await;
     }
-
-    async fn await_handler(&self, topic: usize) -> anyhow::Result<()> {
-        let (records, audit) =
-            (self.read_topics(&[TOPICS[topic]]).await?, self.audit(topic).await?);
-        let next = records.iter().find(|it| audit.offsets.get(&it.partition) <= Some(&it.offset));
-        let next = next.map(|it| (it.partition, it.offset));
-        ensure!(
-            next.is_none(),
-            "in topic {topic} the group has {:?}, before {next:?}",
-            audit.offsets
-        );
-        Ok(())
+    if session.shared.plan.has(Feature::Compaction) {
+        session.compact_soon(topic).await;
+        let key = session.worker.rng.u32(..KEYS);
+        session.append_one(topic, key, true).await;
+        sleep(COMPACTS_WITHIN).await;
     }
-
-    /// The rules must catch up, and go on when their offsets are gone and one partition is written.
-    async fn await_rules(mut self) {
-        if !self.note_outputs().await || !self.shared.plan.has(Feature::Expiry) {
-            return;
-        }
-        if self.shared.plan.waits_for_expiry {
-            let (admin, groups) = (self.client.admin(), self.client.groups());
-            let expire = async || {
-                admin.alter_cluster_settings([owned(("offsets.retention.minutes", "1"))]).await?;
-                sleep(Duration::from_secs(5)).await;
-                // The group of a rule that runs need not expire.
-                ensure!(groups.fetch(FIRST_RULE_GROUP, &[]).await?.is_empty(), "it has offsets");
-                Ok(())
-            };
-            drop(retry(EXPIRES_WITHIN, expire).await);
-            self.shared.model.borrow_mut().expiries.push(self.shared.tick());
-        } else {
-            drop(self.delete_offsets().await);
-        }
-        for _ in 0..2 {
-            sleep(Duration::from_secs(1)).await;
-            self.append_one(0, 0, false).await;
-        }
-        self.note_outputs().await;
-    }
-
-    /// Returns whether the outputs have become complete.
-    async fn note_outputs(&self) -> bool {
-        let mut last = None;
+    if !session.shared.model.borrow().erasures.is_empty() {
         let complete = async || {
-            let missing = last.insert(self.outputs().await?).missing();
-            ensure!(missing.is_none(), "{missing:?}");
+            let erasures = session.client.admin().integrity().await?.erasures;
+            let open = erasures.iter().find(|it| it.done_ms.is_none());
+            ensure!(open.is_none(), "{open:?}");
             Ok(())
         };
-        let result = retry(DONE_WITHIN, complete).await;
-        if let (Err(error), None) = (&result, &last) {
-            self.shared.report("outputs-not-read", format!("the outputs of rules: {error}"));
+        if require(session, "erasure-not-complete", DONE_WITHIN * 2, complete).await {
+            drop(session.note_copies(true).boxed_local().await);
         }
-        self.shared.model.borrow_mut().outputs.extend(last);
-        drop(self.group_offsets(FIRST_RULE_GROUP).await);
-        result.is_ok()
     }
+    ask_until_answered(session).await;
+    for topic in 0..TOPICS.len() {
+        session.settle(topic).await;
+    }
+}
 
-    /// Compares the time that each isolation level takes to learn the end of an open transaction.
-    async fn time_end_offset(&mut self, topic: usize) -> Option<()> {
-        let draft = self.draft_one(topic, 0, Feature::KafkaTransaction, false);
-        let mut producer = self.init(topic, "timer".to_owned()).await?;
-        self.send(&mut producer, &draft).await?;
-        let (mut brokers, partition) = (self.brokers(TOPICS[topic]), super::partition_of(0));
-        let mut quickest = [Duration::MAX; 2];
-        for _ in 0..4 {
-            let levels = [Isolation::ReadUncommitted, Isolation::ReadCommitted];
-            for (quickest, isolation) in quickest.iter_mut().zip(levels) {
-                let began = Instant::now();
-                brokers.end_for(partition.cast_signed(), isolation).await.ok()?;
-                *quickest = began.elapsed().min(*quickest);
-            }
+async fn ask_until_answered(session: &mut Session) {
+    let mut questions = Vec::new();
+    for topic in 0..TOPICS.len() {
+        session.settle(topic).await;
+        for (path, it) in
+            Feature::paths().flat_map(|path| (0..PARTITIONS).map(move |it| (path, it)))
+        {
+            questions.push((session.fork(), path, (topic, it)));
         }
-        if quickest[1] > quickest[0] + END_OFFSET_DELAY_MAX {
-            let [uncommitted, committed] = quickest;
-            let what = format!("read_committed takes {committed:?}, and the other {uncommitted:?}");
-            self.shared.report("end-offset-waits", what);
-        }
-        producer.end(false).await.ok()
     }
+    let answers = join_all(questions.into_iter().map(|(mut own, path, place)| {
+        let answer = retry(DONE_WITHIN, async move || own.fork().ask(path, place).await);
+        answer
+            .map(move |it| it.err().map(|it| format!("{path:?} of {place:?}: {it:#}")))
+            .boxed_local()
+    }));
+    let failures = Vec::from_iter(answers.await.into_iter().flatten());
+    if !failures.is_empty() {
+        session.shared.report("read-path-fails", failures.join("; "));
+    }
+}
 
-    /// Reports the last error unless an attempt succeeds in time.
-    async fn require(
-        &self,
-        kind: &'static str,
-        within: Duration,
-        attempt: impl AsyncFnMut() -> anyhow::Result<()>,
-    ) -> bool {
-        let result = retry(within, attempt).await;
-        result.map_err(|error| self.shared.report(kind, format!("{error:#}"))).is_ok()
+async fn await_handler(session: &Session, topic: usize) -> anyhow::Result<()> {
+    let (records, audit) =
+        (session.read_topics(&[TOPICS[topic]]).await?, session.audit(topic).await?);
+    let next = records.iter().find(|it| audit.offsets.get(&it.partition) <= Some(&it.offset));
+    let next = next.map(|it| (it.partition, it.offset));
+    ensure!(next.is_none(), "in topic {topic} the group has {:?}, before {next:?}", audit.offsets);
+    Ok(())
+}
+
+/// The rules must catch up, and go on when their offsets are gone and one partition is written.
+async fn await_rules(mut session: Session) {
+    if !note_outputs(&session).await || !session.shared.plan.has(Feature::Expiry) {
+        return;
     }
+    if session.shared.plan.waits_for_expiry {
+        let (admin, groups) = (session.client.admin(), session.client.groups());
+        let expire = async || {
+            admin.alter_cluster_settings([owned(("offsets.retention.minutes", "1"))]).await?;
+            sleep(Duration::from_secs(5)).await;
+            // The group of a rule that runs need not expire.
+            ensure!(groups.fetch(FIRST_RULE_GROUP, &[]).await?.is_empty(), "it has offsets");
+            Ok(())
+        };
+        drop(retry(EXPIRES_WITHIN, expire).await);
+        session.shared.model.borrow_mut().expiries.push(session.shared.tick());
+    } else {
+        drop(session.delete_offsets().await);
+    }
+    for _ in 0..2 {
+        sleep(Duration::from_secs(1)).await;
+        session.append_one(0, 0, false).await;
+    }
+    note_outputs(&session).await;
+}
+
+/// Returns whether the outputs have become complete.
+async fn note_outputs(session: &Session) -> bool {
+    let mut last = None;
+    let complete = async || {
+        let missing = last.insert(session.outputs().await?).missing();
+        ensure!(missing.is_none(), "{missing:?}");
+        Ok(())
+    };
+    let result = retry(DONE_WITHIN, complete).await;
+    if let (Err(error), None) = (&result, &last) {
+        session.shared.report("outputs-not-read", format!("the outputs of rules: {error}"));
+    }
+    session.shared.model.borrow_mut().outputs.extend(last);
+    drop(session.group_offsets(FIRST_RULE_GROUP).await);
+    result.is_ok()
+}
+
+/// Compares the time that each isolation level takes to learn the end of an open transaction.
+async fn time_end_offset(session: &mut Session, topic: usize) -> Option<()> {
+    let draft = session.draft_one(topic, 0, Feature::KafkaTransaction, false);
+    let mut producer = session.init(topic, "timer".to_owned()).await?;
+    session.send(&mut producer, &draft).await?;
+    let (mut brokers, partition) = (session.brokers(TOPICS[topic]), super::partition_of(0));
+    let mut quickest = [Duration::MAX; 2];
+    for _ in 0..4 {
+        let levels = [Isolation::ReadUncommitted, Isolation::ReadCommitted];
+        for (quickest, isolation) in quickest.iter_mut().zip(levels) {
+            let began = Instant::now();
+            brokers.end_for(partition.cast_signed(), isolation).await.ok()?;
+            *quickest = began.elapsed().min(*quickest);
+        }
+    }
+    if quickest[1] > quickest[0] + END_OFFSET_DELAY_MAX {
+        let [uncommitted, committed] = quickest;
+        let what = format!("read_committed takes {committed:?}, and the other {uncommitted:?}");
+        session.shared.report("end-offset-waits", what);
+    }
+    producer.end(false).await.ok()
+}
+
+/// Reports the last error unless an attempt succeeds in time.
+async fn require(
+    session: &Session,
+    kind: &'static str,
+    within: Duration,
+    attempt: impl AsyncFnMut() -> anyhow::Result<()>,
+) -> bool {
+    let result = retry(within, attempt).await;
+    result.map_err(|error| session.shared.report(kind, format!("{error:#}"))).is_ok()
 }
 
 async fn retry(

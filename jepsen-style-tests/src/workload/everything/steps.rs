@@ -32,7 +32,7 @@ const STEPS: [(Option<Feature>, usize); 8] = [
 
 impl Session {
     pub(super) async fn operate(mut self) {
-        self.prepare().boxed_local().await;
+        prepare(&mut self).boxed_local().await;
         loop {
             self.worker.pause(400).await;
             let topic = self.worker.rng.usize(..TOPICS.len());
@@ -41,12 +41,12 @@ impl Session {
             let steps = steps.filter(|it| it.is_none_or(|it| self.shared.plan.has(it)));
             match self.worker.rng.choice(Vec::from_iter(steps)).flatten() {
                 Some(Feature::Erasure) => self.erase(topic).boxed_local().await,
-                Some(Feature::Trim) => self.trim(topic).boxed_local().await,
+                Some(Feature::Trim) => trim(&mut self, topic).boxed_local().await,
                 Some(Feature::Recreation) => self.replace(topic, None).boxed_local().await,
-                Some(Feature::Restore) => self.restore(topic).boxed_local().await,
-                Some(Feature::Seek) => self.seek(topic).boxed_local().await,
+                Some(Feature::Restore) => restore(&mut self, topic).boxed_local().await,
+                Some(Feature::Seek) => seek(&mut self, topic).boxed_local().await,
                 Some(Feature::Expiry) => drop(self.delete_offsets().boxed_local().await),
-                Some(_) => self.retry_letters().boxed_local().await,
+                Some(_) => retry_letters(&self).boxed_local().await,
                 None => self.alter_any(topic).boxed_local().await,
             }
             let (own, mut copier) = (self.clone(), self.fork());
@@ -70,28 +70,6 @@ impl Session {
         Ok(())
     }
 
-    async fn prepare(&mut self) {
-        let admin = self.client.admin();
-        let settings = [
-            ("object.store.url", "s3://first"),
-            ("backup.interval.ms", "2000"),
-            ("backup.window.ms", "600000"),
-            ("erase.within.ms", "12000"),
-        ];
-        while !admin.describe_features().await.is_ok_and(|it| it.level >= LEVEL)
-            || admin.alter_cluster_settings(settings.map(owned)).await.is_err()
-        {
-            self.worker.pause(300).await;
-        }
-        let mut snapshots = NewTopic::new(SNAPSHOTS, 1);
-        snapshots.configs.extend([owned(("keys", "indexed"))]);
-        let others = OTHER_TOPICS.map(|it| NewTopic::new(it, 1)).into_iter().chain([snapshots]);
-        join_all(others.map(|it| self.worker.create_topic(&self.client, it))).await;
-        let mut other = self.fork();
-        futures::join!(self.settle(0), other.settle(1));
-        self.shared.is_ready.set(self.worker.is_working());
-    }
-
     /// Mostly erases the key of the newest record, whose transaction may still be open.
     pub(super) async fn erase(&mut self, topic: usize) {
         drop(timeout(LOOKS_WITHIN, self.note_copies(false)).await);
@@ -112,74 +90,95 @@ impl Session {
             self.shared.model.borrow_mut().erasures[index].span.ended = self.shared.tick();
         }
     }
+}
 
-    /// Trims all records, all but the last, or some.
-    async fn trim(&mut self, topic: usize) {
-        let partition = self.worker.rng.u32(..PARTITIONS);
-        let Ok(ends) = self.client.list_offsets(TOPICS[topic], partition, Position::Latest).await
-        else {
-            return;
+async fn prepare(session: &mut Session) {
+    let admin = session.client.admin();
+    let settings = [
+        ("object.store.url", "s3://first"),
+        ("backup.interval.ms", "2000"),
+        ("backup.window.ms", "600000"),
+        ("erase.within.ms", "12000"),
+    ];
+    while !admin.describe_features().await.is_ok_and(|it| it.level >= LEVEL)
+        || admin.alter_cluster_settings(settings.map(owned)).await.is_err()
+    {
+        session.worker.pause(300).await;
+    }
+    let mut snapshots = NewTopic::new(SNAPSHOTS, 1);
+    snapshots.configs.extend([owned(("keys", "indexed"))]);
+    let others = OTHER_TOPICS.map(|it| NewTopic::new(it, 1)).into_iter().chain([snapshots]);
+    join_all(others.map(|it| session.worker.create_topic(&session.client, it))).await;
+    let mut other = session.fork();
+    futures::join!(session.settle(0), other.settle(1));
+    session.shared.is_ready.set(session.worker.is_working());
+}
+
+/// Trims all records, all but the last, or some.
+async fn trim(session: &mut Session, topic: usize) {
+    let partition = session.worker.rng.u32(..PARTITIONS);
+    let Ok(ends) = session.client.list_offsets(TOPICS[topic], partition, Position::Latest).await
+    else {
+        return;
+    };
+    let end = ends.high_watermark;
+    let before = match session.worker.rng.u8(..4) {
+        0 => end,
+        1 => end.saturating_sub(1),
+        _ => session.worker.rng.u64(ends.log_start_offset.min(end)..=end),
+    };
+    let (span, index) =
+        (Span::since(session.shared.tick()), session.shared.model.borrow().trims.len());
+    session.shared.model.borrow_mut().trims.push(Trim { topic, partition, before, span });
+    if session.client.admin().trim_partition(TOPICS[topic], partition, Some(before)).await.is_ok() {
+        session.shared.model.borrow_mut().trims[index].span.ended = session.shared.tick();
+    }
+}
+
+/// Restores the topic under its own name. That loses what was written since the backup, but
+/// not what was erased since.
+async fn restore(session: &mut Session, topic: usize) {
+    let complete = session.shared.tick();
+    let Ok(backed_up) = back_up(&session.client).await else { return };
+    if session.shared.plan.has(Feature::Erasure) && session.one_in(3) {
+        session.erase(topic).await;
+    }
+    session.worker.pause(500).await;
+    session.replace(topic, Some((backed_up.at_ms, complete))).await;
+}
+
+/// Mends the handler, and has it handle a topic again: by a seek, or as a new group.
+async fn seek(session: &mut Session, topic: usize) {
+    let (groups, deletes) = (session.client.groups(), session.one_in(3));
+    session.shared.is_handler_stopped.send_replace(true);
+    for _ in 0..20 {
+        session.worker.pause(300).await;
+        let (began, starts) = (
+            session.shared.tick(),
+            (0..PARTITIONS).map(|it| GroupOffset::new(TOPICS[topic], it, 0)),
+        );
+        let moved = match deletes {
+            true => groups.delete(HANDLER_GROUP).await,
+            false => groups.reset(HANDLER_GROUP, starts.collect()).await,
         };
-        let end = ends.high_watermark;
-        let before = match self.worker.rng.u8(..4) {
-            0 => end,
-            1 => end.saturating_sub(1),
-            _ => self.worker.rng.u64(ends.log_start_offset.min(end)..=end),
-        };
-        let (span, index) =
-            (Span::since(self.shared.tick()), self.shared.model.borrow().trims.len());
-        self.shared.model.borrow_mut().trims.push(Trim { topic, partition, before, span });
-        if self.client.admin().trim_partition(TOPICS[topic], partition, Some(before)).await.is_ok()
-        {
-            self.shared.model.borrow_mut().trims[index].span.ended = self.shared.tick();
+        if moved.is_ok() {
+            let topics = (0..TOPICS.len()).filter(|it| deletes || *it == topic);
+            session.shared.model.borrow_mut().seeks.extend(topics.map(|it| (it, began)));
+            break;
         }
     }
+    mend_handler(session);
+    session.shared.is_handler_stopped.send_replace(false);
+}
 
-    /// Restores the topic under its own name. That loses what was written since the backup, but
-    /// not what was erased since.
-    async fn restore(&mut self, topic: usize) {
-        let complete = self.shared.tick();
-        let Ok(backed_up) = back_up(&self.client).await else { return };
-        if self.shared.plan.has(Feature::Erasure) && self.one_in(3) {
-            self.erase(topic).await;
-        }
-        self.worker.pause(500).await;
-        self.replace(topic, Some((backed_up.at_ms, complete))).await;
+async fn retry_letters(session: &Session) {
+    mend_handler(session);
+    let letters = session.client.dead_letters(HANDLER_GROUP);
+    if let Ok(list) = letters.list().await {
+        drop(letters.retry(&list.letters).await);
     }
+}
 
-    /// Mends the handler, and has it handle a topic again: by a seek, or as a new group.
-    async fn seek(&mut self, topic: usize) {
-        let (groups, deletes) = (self.client.groups(), self.one_in(3));
-        self.shared.is_handler_stopped.send_replace(true);
-        for _ in 0..20 {
-            self.worker.pause(300).await;
-            let (began, starts) = (
-                self.shared.tick(),
-                (0..PARTITIONS).map(|it| GroupOffset::new(TOPICS[topic], it, 0)),
-            );
-            let moved = match deletes {
-                true => groups.delete(HANDLER_GROUP).await,
-                false => groups.reset(HANDLER_GROUP, starts.collect()).await,
-            };
-            if moved.is_ok() {
-                let topics = (0..TOPICS.len()).filter(|it| deletes || *it == topic);
-                self.shared.model.borrow_mut().seeks.extend(topics.map(|it| (it, began)));
-                break;
-            }
-        }
-        self.mend_handler();
-        self.shared.is_handler_stopped.send_replace(false);
-    }
-
-    async fn retry_letters(&self) {
-        self.mend_handler();
-        let letters = self.client.dead_letters(HANDLER_GROUP);
-        if let Ok(list) = letters.list().await {
-            drop(letters.retry(&list.letters).await);
-        }
-    }
-
-    fn mend_handler(&self) {
-        self.shared.mended_below.set(self.shared.model.borrow().records.len());
-    }
+fn mend_handler(session: &Session) {
+    session.shared.mended_below.set(session.shared.model.borrow().records.len());
 }

@@ -2,7 +2,7 @@
 //! backwards.
 
 use super::pending::Offsets;
-use super::{GroupOutcome, GroupTable};
+use super::{GroupOutcome, GroupTable, membership};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{Generation, GroupName, MemberId, TopicName};
 use crate::limits::{
@@ -198,112 +198,110 @@ impl CommitOffsets {
     }
 }
 
-impl GroupTable {
-    pub(super) fn commit(&mut self, commit: &CommitOffsets) -> GroupOutcome {
-        match self.may_commit(commit) {
-            Ok(()) => self.store_offsets(commit, commit.reset),
-            Err(refused) => refused,
-        }
+pub(super) fn commit(table: &mut GroupTable, commit: &CommitOffsets) -> GroupOutcome {
+    match may_commit(table, commit) {
+        Ok(()) => store_offsets(table, commit, commit.reset),
+        Err(refused) => refused,
     }
+}
 
-    /// Stores the offsets of a commit whose committer has been validated.
-    pub(super) fn store_offsets(
-        &mut self,
-        commit: &CommitOffsets,
-        may_go_back: bool,
-    ) -> GroupOutcome {
-        match self.check_offsets(commit, may_go_back) {
-            Ok(offsets) => {
-                self.pending.supersede(usize::MAX, &commit.group, &offsets, may_go_back);
-                self.put_offsets(&commit.group, offsets);
-                GroupOutcome::Committed
-            }
-            Err(refused) => refused,
+/// Stores the offsets of a commit whose committer has been validated.
+pub(super) fn store_offsets(
+    table: &mut GroupTable,
+    commit: &CommitOffsets,
+    may_go_back: bool,
+) -> GroupOutcome {
+    match check_offsets(table, commit, may_go_back) {
+        Ok(offsets) => {
+            table.pending.supersede(usize::MAX, &commit.group, &offsets, may_go_back);
+            put_offsets(table, &commit.group, offsets);
+            GroupOutcome::Committed
         }
+        Err(refused) => refused,
     }
+}
 
-    /// The offsets that a commit would store.
-    pub(super) fn check_offsets(
-        &self,
-        commit: &CommitOffsets,
-        may_go_back: bool,
-    ) -> Result<Offsets, GroupOutcome> {
-        let current = self.offsets(&commit.group);
-        let mut staged = Offsets::new();
-        for wanted in &commit.offsets {
-            let key = (wanted.topic.clone(), wanted.partition);
-            let stored = staged.get(&key).or_else(|| current?.get(&key));
-            if let Some(stored) = stored
-                && wanted.offset < stored.offset
-                && !may_go_back
-                && !zoo::is(Bug::OffsetsOverwritten)
-            {
-                let committed = stored.offset;
-                let (topic, partition) = key;
-                return Err(GroupOutcome::Regression { topic, partition, committed });
-            }
-            let offset = GroupOffset {
-                offset: wanted.offset,
-                metadata: wanted.metadata.clone(),
-                committed_at: self.time_last,
-                kafka: wanted.kafka,
-            };
-            staged.insert(key, offset);
+/// The offsets that a commit would store.
+pub(super) fn check_offsets(
+    table: &GroupTable,
+    commit: &CommitOffsets,
+    may_go_back: bool,
+) -> Result<Offsets, GroupOutcome> {
+    let current = table.offsets(&commit.group);
+    let mut staged = Offsets::new();
+    for wanted in &commit.offsets {
+        let key = (wanted.topic.clone(), wanted.partition);
+        let stored = staged.get(&key).or_else(|| current?.get(&key));
+        if let Some(stored) = stored
+            && wanted.offset < stored.offset
+            && !may_go_back
+            && !zoo::is(Bug::OffsetsOverwritten)
+        {
+            let committed = stored.offset;
+            let (topic, partition) = key;
+            return Err(GroupOutcome::Regression { topic, partition, committed });
         }
-        if self.bytes_with(&commit.group, &staged) > GROUP_TABLE_BYTES_MAX.max(self.bytes) {
-            return Err(GroupOutcome::TableFull { limit_bytes: GROUP_TABLE_BYTES_MAX });
-        }
-        Ok(staged)
-    }
-
-    pub(super) fn put_offsets(&mut self, group: &GroupName, offsets: Offsets) {
-        if !offsets.is_empty() {
-            self.bytes = self.bytes_with(group, &offsets);
-            self.groups.entry(group.clone()).or_default().offsets.extend(offsets);
-        }
-    }
-
-    /// The table's size once a group has these offsets.
-    fn bytes_with(&self, group: &GroupName, offsets: &Offsets) -> usize {
-        let current = self.offsets(group);
-        let freed = offsets.keys().filter_map(|key| Some(offset_bytes(key, current?.get(key)?)));
-        let added: usize = offsets.iter().map(|(key, offset)| offset_bytes(key, offset)).sum();
-        let name_bytes = if current.is_none() { group.as_str().len() } else { 0 };
-        self.bytes - freed.sum::<usize>() + added + name_bytes
-    }
-
-    /// Validates the committer: it must own every partition. Anyone may commit to an empty group.
-    pub(super) fn may_commit(&self, commit: &CommitOffsets) -> Result<(), GroupOutcome> {
-        let consumer_group = self.consumer_group(&commit.group);
-        let Some(committer) = &commit.committer else {
-            return match self.member_count(&commit.group) {
-                0 => Ok(()),
-                members => Err(GroupOutcome::NotEmpty { members }),
-            };
+        let offset = GroupOffset {
+            offset: wanted.offset,
+            metadata: wanted.metadata.clone(),
+            committed_at: table.time_last,
+            kafka: wanted.kafka,
         };
-        let unknown = || self.unknown_member(&commit.group);
-        let consumer_group = consumer_group.ok_or_else(unknown)?;
-        let (joined, member) = consumer_group.member(&committer.member).ok_or_else(unknown)?;
-        let current = member.generation;
-        if zoo::is(Bug::OldGenerationCommits) {
-            return Ok(());
-        }
-        if committer.generation < joined || committer.generation > current {
-            return Err(GroupOutcome::MemberFenced { current });
-        }
-        for offset in &commit.offsets {
-            // Reject a commit from before the member's current ownership of the partition began.
-            let owns = consumer_group
-                .owner(&offset.topic, offset.partition)
-                .is_some_and(|owner| owner.member == joined && owner.since <= committer.generation);
-            if !owns && !zoo::is(Bug::TwoOwners) {
-                let topic = offset.topic.clone();
-                let partition = offset.partition;
-                return Err(GroupOutcome::NotOwner { topic, partition });
-            }
-        }
-        Ok(())
+        staged.insert(key, offset);
     }
+    if bytes_with(table, &commit.group, &staged) > GROUP_TABLE_BYTES_MAX.max(table.bytes) {
+        return Err(GroupOutcome::TableFull { limit_bytes: GROUP_TABLE_BYTES_MAX });
+    }
+    Ok(staged)
+}
+
+pub(super) fn put_offsets(table: &mut GroupTable, group: &GroupName, offsets: Offsets) {
+    if !offsets.is_empty() {
+        table.bytes = bytes_with(table, group, &offsets);
+        table.groups.entry(group.clone()).or_default().offsets.extend(offsets);
+    }
+}
+
+/// The table's size once a group has these offsets.
+fn bytes_with(table: &GroupTable, group: &GroupName, offsets: &Offsets) -> usize {
+    let current = table.offsets(group);
+    let freed = offsets.keys().filter_map(|key| Some(offset_bytes(key, current?.get(key)?)));
+    let added: usize = offsets.iter().map(|(key, offset)| offset_bytes(key, offset)).sum();
+    let name_bytes = if current.is_none() { group.as_str().len() } else { 0 };
+    table.bytes - freed.sum::<usize>() + added + name_bytes
+}
+
+/// Validates the committer: it must own every partition. Anyone may commit to an empty group.
+pub(super) fn may_commit(table: &GroupTable, commit: &CommitOffsets) -> Result<(), GroupOutcome> {
+    let consumer_group = table.consumer_group(&commit.group);
+    let Some(committer) = &commit.committer else {
+        return match table.member_count(&commit.group) {
+            0 => Ok(()),
+            members => Err(GroupOutcome::NotEmpty { members }),
+        };
+    };
+    let unknown = || membership::unknown_member(table, &commit.group);
+    let consumer_group = consumer_group.ok_or_else(unknown)?;
+    let (joined, member) = consumer_group.member(&committer.member).ok_or_else(unknown)?;
+    let current = member.generation;
+    if zoo::is(Bug::OldGenerationCommits) {
+        return Ok(());
+    }
+    if committer.generation < joined || committer.generation > current {
+        return Err(GroupOutcome::MemberFenced { current });
+    }
+    for offset in &commit.offsets {
+        // Reject a commit from before the member's current ownership of the partition began.
+        let owns = consumer_group
+            .owner(&offset.topic, offset.partition)
+            .is_some_and(|owner| owner.member == joined && owner.since <= committer.generation);
+        if !owns && !zoo::is(Bug::TwoOwners) {
+            let topic = offset.topic.clone();
+            let partition = offset.partition;
+            return Err(GroupOutcome::NotOwner { topic, partition });
+        }
+    }
+    Ok(())
 }
 
 /// One offset's size in the table's accounting, in bytes.

@@ -68,26 +68,26 @@ impl GroupTable {
             classic: self.classic(group).map(|classic| classic.generation).unwrap_or_default(),
         }
     }
+}
 
-    pub(super) fn delete_offsets(&mut self, delete: &DeleteOffsets) -> GroupOutcome {
-        if !self.groups.contains_key(&delete.group) {
-            return GroupOutcome::UnknownGroup;
-        }
-        if self.members_seen(&delete.group) != delete.seen {
-            return GroupOutcome::MembersChanged;
-        }
-        let found = self.groups.get_mut(&delete.group).expect("found above");
-        let mut offsets = 0;
-        let mut freed = 0;
-        for key in &delete.partitions {
-            if let Some(offset) = found.offsets.remove(key) {
-                offsets += 1;
-                freed += offset_bytes(key, &offset);
-            }
-        }
-        self.bytes -= freed;
-        self.pending.delete(|group, key| *group == delete.group && delete.partitions.contains(key));
-        self.drop_if_empty(&delete.group);
-        GroupOutcome::OffsetsDeleted { offsets }
+pub(super) fn delete_offsets(table: &mut GroupTable, delete: &DeleteOffsets) -> GroupOutcome {
+    if !table.groups.contains_key(&delete.group) {
+        return GroupOutcome::UnknownGroup;
     }
+    if table.members_seen(&delete.group) != delete.seen {
+        return GroupOutcome::MembersChanged;
+    }
+    let found = table.groups.get_mut(&delete.group).expect("found above");
+    let mut offsets = 0;
+    let mut freed = 0;
+    for key in &delete.partitions {
+        if let Some(offset) = found.offsets.remove(key) {
+            offsets += 1;
+            freed += offset_bytes(key, &offset);
+        }
+    }
+    table.bytes -= freed;
+    table.pending.delete(|group, key| *group == delete.group && delete.partitions.contains(key));
+    table.drop_if_empty(&delete.group);
+    GroupOutcome::OffsetsDeleted { offsets }
 }

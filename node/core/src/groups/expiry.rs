@@ -91,38 +91,38 @@ impl GroupTable {
         let changes = |group: &Group| group.has_become_empty() || expire.deletes(group);
         self.groups.values().any(|group| !self.tracks_usage || changes(group))
     }
+}
 
-    pub(super) fn expire_offsets(&mut self, expire: &ExpireOffsets) -> GroupOutcome {
-        let before = self.groups.len();
-        self.groups.retain(|name, group| {
-            if group.has_become_empty() {
-                group.empty_since = Some(self.time_last);
-            }
-            let is_expired = expire.deletes(group);
-            if is_expired {
-                self.bytes -= name.as_str().len() + group.bytes();
-            }
-            !is_expired
-        });
-        GroupOutcome::OffsetsExpired { groups: before - self.groups.len() }
-    }
-
-    pub(super) fn begin_tracking_usage(&mut self) {
-        if !self.tracks_usage {
-            self.tracks_usage = true;
-            for group in self.groups.values_mut() {
-                group.last_type = group.type_by_members();
-            }
+pub(super) fn expire_offsets(table: &mut GroupTable, expire: &ExpireOffsets) -> GroupOutcome {
+    let before = table.groups.len();
+    table.groups.retain(|name, group| {
+        if group.has_become_empty() {
+            group.empty_since = Some(table.time_last);
         }
-    }
+        let is_expired = expire.deletes(group);
+        if is_expired {
+            table.bytes -= name.as_str().len() + group.bytes();
+        }
+        !is_expired
+    });
+    GroupOutcome::OffsetsExpired { groups: before - table.groups.len() }
+}
 
-    /// Must follow every change that can add members to a group.
-    pub(super) fn note_members(&mut self, name: &GroupName) {
-        let Some(group) = self.groups.get_mut(name) else { return };
-        if self.tracks_usage && group.member_count() > 0 {
+pub(super) fn begin_tracking_usage(table: &mut GroupTable) {
+    if !table.tracks_usage {
+        table.tracks_usage = true;
+        for group in table.groups.values_mut() {
             group.last_type = group.type_by_members();
-            group.empty_since = None;
         }
+    }
+}
+
+/// Must follow every change that can add members to a group.
+pub(super) fn note_members(table: &mut GroupTable, name: &GroupName) {
+    let Some(group) = table.groups.get_mut(name) else { return };
+    if table.tracks_usage && group.member_count() > 0 {
+        group.last_type = group.type_by_members();
+        group.empty_since = None;
     }
 }
 

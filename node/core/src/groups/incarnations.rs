@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use super::membership::topic_bytes;
-use super::{GroupCommand, GroupOutcome, GroupTable};
+use super::{GroupCommand, GroupOutcome, GroupTable, membership};
 use crate::codec::{DecodeError, Reader, Writer};
 #[cfg(doc)]
 use crate::features::FeatureLevel;
@@ -93,43 +93,43 @@ impl GroupTable {
         let both = self.incarnations.get(topic).zip(Incarnation::of(metadata, topic));
         both.is_some_and(|(bound, current)| *bound != current.first_group)
     }
+}
 
-    pub(super) fn commit_bound(&mut self, bound: &BoundCommit) -> GroupOutcome {
-        let is_replaced = |(topic, incarnation): &(&TopicName, &Incarnation)| {
-            self.incarnations.get(*topic).is_some_and(|known| *known > incarnation.first_group)
-        };
-        if let Some((topic, _)) = bound.topics.iter().find(is_replaced) {
-            return GroupOutcome::TopicGone { topic: topic.clone() };
-        }
-        for (topic, incarnation) in &bound.topics {
-            if self.incarnations.get(topic).is_some_and(|known| *known < incarnation.first_group) {
-                self.delete_offsets_of(topic);
-            }
-            // A member that still owns a partition of the deleted topic must not commit for this.
-            if self.topics.get(topic).is_some_and(|fact| fact.id != incarnation.id) {
-                self.withdraw_topic(topic);
-            }
-        }
-        let outcome = self.execute(&bound.command);
-        if outcome == GroupOutcome::Committed {
-            for (topic, incarnation) in &bound.topics {
-                if self.incarnations.insert(topic.clone(), incarnation.first_group).is_none() {
-                    self.bytes += topic_bytes(topic);
-                }
-            }
-        }
-        outcome
+pub(super) fn commit_bound(table: &mut GroupTable, bound: &BoundCommit) -> GroupOutcome {
+    let is_replaced = |(topic, incarnation): &(&TopicName, &Incarnation)| {
+        table.incarnations.get(*topic).is_some_and(|known| *known > incarnation.first_group)
+    };
+    if let Some((topic, _)) = bound.topics.iter().find(is_replaced) {
+        return GroupOutcome::TopicGone { topic: topic.clone() };
     }
-
-    pub(super) fn forget_incarnation(
-        &mut self,
-        topic: &TopicName,
-        first_group: Option<GroupId>,
-    ) -> GroupOutcome {
-        if self.incarnations.get(topic).copied() == first_group {
-            self.delete_offsets_of(topic)
-        } else {
-            GroupOutcome::TopicForgotten { offsets: 0 }
+    for (topic, incarnation) in &bound.topics {
+        if table.incarnations.get(topic).is_some_and(|known| *known < incarnation.first_group) {
+            table.delete_offsets_of(topic);
         }
+        // A member that still owns a partition of the deleted topic must not commit for this.
+        if table.topics.get(topic).is_some_and(|fact| fact.id != incarnation.id) {
+            membership::withdraw_topic(table, topic);
+        }
+    }
+    let outcome = table.execute(&bound.command);
+    if outcome == GroupOutcome::Committed {
+        for (topic, incarnation) in &bound.topics {
+            if table.incarnations.insert(topic.clone(), incarnation.first_group).is_none() {
+                table.bytes += topic_bytes(topic);
+            }
+        }
+    }
+    outcome
+}
+
+pub(super) fn forget_incarnation(
+    table: &mut GroupTable,
+    topic: &TopicName,
+    first_group: Option<GroupId>,
+) -> GroupOutcome {
+    if table.incarnations.get(topic).copied() == first_group {
+        table.delete_offsets_of(topic)
+    } else {
+        GroupOutcome::TopicForgotten { offsets: 0 }
     }
 }

@@ -15,6 +15,7 @@ use super::consumer_group::{ConsumerGroup, GroupMember, MemberProfile, TopicPart
 use super::heartbeat::{ascending, check_owned, read_owned, write_owned};
 use super::{
     GroupOutcome, GroupTable, HeartbeatChange, HeartbeatResult, InvalidHeartbeatError, TopicUpdate,
+    membership,
 };
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{Generation, GroupName, MemberId, TopicName};
@@ -217,7 +218,9 @@ impl GroupTable {
                     HeartbeatResult::Refused(GroupOutcome::GroupFull { limit: GROUP_MEMBERS_MAX })
                 }
                 (true, None) => HeartbeatResult::Changes(HeartbeatChange::Join),
-                (false, None) => HeartbeatResult::Refused(self.unknown_member(&heartbeat.group)),
+                (false, None) => {
+                    HeartbeatResult::Refused(membership::unknown_member(self, &heartbeat.group))
+                }
             };
         };
         let current = member.generation;
@@ -246,37 +249,37 @@ impl GroupTable {
             HeartbeatResult::Unchanged { joined, generation: current }
         }
     }
+}
 
-    pub(super) fn kafka_heartbeat(&mut self, heartbeat: &KafkaHeartbeat) -> GroupOutcome {
-        let heartbeat_result = self.check_kafka_heartbeat(heartbeat);
-        self.apply_heartbeat_result(
-            heartbeat_result,
-            &heartbeat.group,
-            &heartbeat.topics,
-            heartbeat.newcomer(),
-            |consumer_group, joined, generation| {
-                let kept = heartbeat.not_given_up(consumer_group, joined);
-                consumer_group.release(joined, &kept);
-                consumer_group.free_unacknowledged(joined, heartbeat.generation);
-                let member =
-                    consumer_group.members.get_mut(&joined).expect("it was judged to be there");
-                member.away = false;
-                if heartbeat.changes_settings_of(member) {
-                    member.profile = heartbeat.profile.clone();
-                    member.kafka = Some(heartbeat.kafka_member(generation));
-                    member.generation = generation;
-                }
-            },
-        )
-    }
+pub(super) fn kafka_heartbeat(table: &mut GroupTable, heartbeat: &KafkaHeartbeat) -> GroupOutcome {
+    let heartbeat_result = table.check_kafka_heartbeat(heartbeat);
+    membership::apply_heartbeat_result(
+        table,
+        heartbeat_result,
+        &heartbeat.group,
+        &heartbeat.topics,
+        heartbeat.newcomer(),
+        |consumer_group, joined, generation| {
+            let kept = heartbeat.not_given_up(consumer_group, joined);
+            consumer_group.release(joined, &kept);
+            consumer_group.free_unacknowledged(joined, heartbeat.generation);
+            let member =
+                consumer_group.members.get_mut(&joined).expect("it was judged to be there");
+            member.away = false;
+            if heartbeat.changes_settings_of(member) {
+                member.profile = heartbeat.profile.clone();
+                member.kafka = Some(heartbeat.kafka_member(generation));
+                member.generation = generation;
+            }
+        },
+    )
+}
 
-    /// Whether any member is a KIP-848 consumer, which needs a newer snapshot version.
-    pub(super) fn has_kafka_members(&self) -> bool {
-        let mut members = self
-            .consumer_groups()
-            .flat_map(|(_, consumer_group)| consumer_group.members().values());
-        members.any(|member| member.kafka.is_some())
-    }
+/// Whether any member is a KIP-848 consumer, which needs a newer snapshot version.
+pub(super) fn has_kafka_members(table: &GroupTable) -> bool {
+    let mut members =
+        table.consumer_groups().flat_map(|(_, consumer_group)| consumer_group.members().values());
+    members.any(|member| member.kafka.is_some())
 }
 
 impl KafkaMember {

@@ -10,7 +10,7 @@ use std::ops::Range;
 use super::consumer_group::{ConsumerGroup, GroupMember, TopicPartitions};
 use super::{
     ExpireMembers, Group, GroupOffset, GroupOutcome, GroupTable, Heartbeat, KafkaFields,
-    LeaveGroup, TopicFact, TopicUpdate, offset_bytes,
+    LeaveGroup, TopicFact, TopicUpdate, expiry, offset_bytes,
 };
 use crate::ids::{Generation, GroupName, InstanceId, TopicName};
 use crate::limits::{GROUP_MEMBERS_MAX, GROUP_TABLE_BYTES_MAX};
@@ -86,7 +86,7 @@ impl GroupTable {
                 }
                 (true, None) => HeartbeatResult::Changes(HeartbeatChange::Join),
                 (false, Some(_)) => HeartbeatResult::Refused(GroupOutcome::InstanceFenced),
-                (false, None) => HeartbeatResult::Refused(self.unknown_member(&heartbeat.group)),
+                (false, None) => HeartbeatResult::Refused(unknown_member(self, &heartbeat.group)),
             };
         };
         let current = member.generation;
@@ -120,258 +120,256 @@ impl GroupTable {
             None => GroupOutcome::UnknownMember,
         }
     }
+}
 
-    pub(super) fn unknown_member(&self, group: &GroupName) -> GroupOutcome {
-        if self.groups.contains_key(group) {
-            GroupOutcome::UnknownMember
-        } else {
-            GroupOutcome::UnknownGroup
+pub(super) fn unknown_member(table: &GroupTable, group: &GroupName) -> GroupOutcome {
+    if table.groups.contains_key(group) {
+        GroupOutcome::UnknownMember
+    } else {
+        GroupOutcome::UnknownGroup
+    }
+}
+
+pub(super) fn heartbeat(table: &mut GroupTable, heartbeat: &Heartbeat) -> GroupOutcome {
+    let newcomer = GroupMember {
+        id: heartbeat.member.clone(),
+        profile: heartbeat.profile.clone(),
+        kafka: None,
+        generation: Generation(0),
+        joined_at: EntryTime::default(),
+        away: false,
+    };
+    let heartbeat_result = table.check_heartbeat(heartbeat);
+    apply_heartbeat_result(
+        table,
+        heartbeat_result,
+        &heartbeat.group,
+        &heartbeat.topics,
+        newcomer,
+        |consumer_group, joined, generation| {
+            update(consumer_group, joined, generation, heartbeat);
+        },
+    )
+}
+
+/// Applies an evaluated heartbeat. Sets the generation and join time of `newcomer`. `update` is
+/// called with the group, the generation the member joined in, and the new generation.
+pub(super) fn apply_heartbeat_result(
+    table: &mut GroupTable,
+    heartbeat_result: HeartbeatResult,
+    group: &GroupName,
+    topic_update: &TopicUpdate,
+    newcomer: GroupMember,
+    update: impl FnOnce(&mut ConsumerGroup, Generation, Generation),
+) -> GroupOutcome {
+    let change = match heartbeat_result {
+        HeartbeatResult::Refused(outcome) => return outcome,
+        HeartbeatResult::Unchanged { generation, .. } => {
+            return GroupOutcome::HeartbeatAccepted { generation };
         }
+        HeartbeatResult::Changes(change) => change,
+    };
+    let mut draft = draft(table);
+    let generation = draft.generation;
+    draft.learn(table, topic_update);
+    let id = newcomer.id.clone();
+    let newcomer = GroupMember { generation, joined_at: table.time_last, ..newcomer };
+    let consumer_group = draft.consumer_group(table, group);
+    match change {
+        HeartbeatChange::Join => consumer_group.add(generation, newcomer),
+        HeartbeatChange::TakeOver(old) => consumer_group.replace(old, generation, newcomer),
+        HeartbeatChange::Update(joined) => update(consumer_group, joined, generation),
     }
+    draft.retarget(table, group);
+    if let Err(refused) = install(table, draft) {
+        return refused;
+    }
+    let member = table.consumer_group(group).and_then(|consumer_group| consumer_group.member(&id));
+    let (_, member) = member.expect("it joined or was there before");
+    GroupOutcome::HeartbeatAccepted { generation: member.generation }
+}
 
-    pub(super) fn heartbeat(&mut self, heartbeat: &Heartbeat) -> GroupOutcome {
-        let newcomer = GroupMember {
-            id: heartbeat.member.clone(),
-            profile: heartbeat.profile.clone(),
-            kafka: None,
-            generation: Generation(0),
-            joined_at: EntryTime::default(),
-            away: false,
+pub(super) fn leave(table: &mut GroupTable, leave: &LeaveGroup) -> GroupOutcome {
+    let member = table
+        .consumer_group(&leave.group)
+        .and_then(|consumer_group| consumer_group.member(&leave.member));
+    let Some((joined, member)) = member else { return unknown_member(table, &leave.group) };
+    let stays = leave.stays && member.profile.instance.is_some();
+    let mut draft = draft(table);
+    let consumer_group = draft.consumer_group(table, &leave.group);
+    if stays {
+        consumer_group.release(joined, &TopicPartitions::new());
+        consumer_group.members.get_mut(&joined).expect("found above").away = true;
+    } else {
+        consumer_group.remove(joined);
+        draft.retarget(table, &leave.group);
+    }
+    install(table, draft).map_or_else(|refused| refused, |()| GroupOutcome::Left)
+}
+
+pub(super) fn expire(table: &mut GroupTable, expire: &ExpireMembers) -> GroupOutcome {
+    let Some(consumer_group) = table.consumer_group(&expire.group) else {
+        return GroupOutcome::UnknownGroup;
+    };
+    let same = |(id, joined): &&(_, Generation)| {
+        consumer_group.member(id).is_some_and(|(since, _)| since == *joined)
+    };
+    let gone: Vec<Generation> =
+        expire.members.iter().filter(same).map(|(_, joined)| *joined).collect();
+    if gone.is_empty() {
+        return GroupOutcome::Expired { members: 0 };
+    }
+    let mut draft = draft(table);
+    let consumer_group = draft.consumer_group(table, &expire.group);
+    for joined in &gone {
+        consumer_group.remove(*joined);
+    }
+    draft.retarget(table, &expire.group);
+    let members = gone.len();
+    install(table, draft).map_or_else(|refused| refused, |()| GroupOutcome::Expired { members })
+}
+
+/// Applies a topic update. With `with_offsets`, the table also keeps tracking topics for which
+/// groups have only offsets.
+pub(super) fn topics_changed(
+    table: &mut GroupTable,
+    topic_update: &TopicUpdate,
+    with_offsets: bool,
+) -> GroupOutcome {
+    let mut draft = draft(table);
+    draft.learn(table, topic_update);
+    let groups = draft.consumer_groups.len();
+    if let Err(refused) = install(table, draft) {
+        return refused;
+    }
+    // Invariant: a topic with assigned partitions stays known. Otherwise a re-created topic of
+    // that name would be mistaken for it.
+    let consumer_groups = table.groups.values().map(|group| &group.consumer_group);
+    let used = consumer_groups.flat_map(|consumer_group| {
+        let members = consumer_group.members.values();
+        members.flat_map(|member| &member.profile.topics).chain(consumer_group.assignments.keys())
+    });
+    let read = table.groups.values().filter(|_| with_offsets);
+    let read = read.flat_map(Group::topics_with_offsets);
+    let needed: BTreeSet<&TopicName> = used.chain(read).collect();
+    table.topics.retain(|topic, _| needed.contains(topic));
+    table.bytes = table.compute_bytes();
+    GroupOutcome::TopicsLearned { groups }
+}
+
+/// Removes a deleted topic from all assignments.
+pub(super) fn withdraw_topic(table: &mut GroupTable, topic: &TopicName) {
+    let mut draft = draft(table);
+    draft.topics.insert(topic.clone(), None);
+    draft.restage(table);
+    install(table, draft).expect("what is taken away needs no room");
+}
+
+/// Starts a staged change with the next generation.
+fn draft(table: &GroupTable) -> Draft {
+    Draft {
+        generation: Generation(table.generation_last.0 + 1),
+        metadata_index: table.metadata_index,
+        topics: BTreeMap::new(),
+        consumer_groups: BTreeMap::new(),
+    }
+}
+
+/// Installs a staged change, unless it would exceed the table's size limit.
+fn install(table: &mut GroupTable, mut draft: Draft) -> Result<(), GroupOutcome> {
+    let mut freed = 0;
+    let mut added = 0;
+    for (name, consumer_group) in &mut draft.consumer_groups {
+        let group = table.groups.get(name);
+        if consumer_group.members.is_empty() {
+            *consumer_group = ConsumerGroup::default();
+        } else {
+            consumer_group.settle(draft.generation, group.map(|group| &group.consumer_group));
+        }
+        added += consumer_group.bytes() + if group.is_none() { name.as_str().len() } else { 0 };
+        freed += group.map_or(0, |group| group.consumer_group.bytes());
+    }
+    for (topic, fact) in &draft.topics {
+        added += if fact.is_some() { topic_bytes(topic) } else { 0 };
+        freed += table.topics.get(topic).map_or(0, |_| topic_bytes(topic));
+    }
+    if added > freed && table.bytes + added - freed > GROUP_TABLE_BYTES_MAX {
+        return Err(GroupOutcome::TableFull { limit_bytes: GROUP_TABLE_BYTES_MAX });
+    }
+    table.bytes = table.bytes + added - freed;
+    table.metadata_index = draft.metadata_index;
+    if !draft.consumer_groups.is_empty() {
+        table.generation_last = draft.generation;
+    }
+    let mut grown: Vec<(TopicName, Range<u32>)> = Vec::new();
+    for (topic, fact) in draft.topics {
+        let before = match fact {
+            Some(fact) => table.topics.insert(topic.clone(), fact),
+            None => table.topics.remove(&topic),
         };
-        let heartbeat_result = self.check_heartbeat(heartbeat);
-        self.apply_heartbeat_result(
-            heartbeat_result,
-            &heartbeat.group,
-            &heartbeat.topics,
-            newcomer,
-            |consumer_group, joined, generation| {
-                update(consumer_group, joined, generation, heartbeat);
-            },
-        )
-    }
-
-    /// Applies an evaluated heartbeat. Sets the generation and join time of `newcomer`. `update` is
-    /// called with the group, the generation the member joined in, and the new generation.
-    pub(super) fn apply_heartbeat_result(
-        &mut self,
-        heartbeat_result: HeartbeatResult,
-        group: &GroupName,
-        topic_update: &TopicUpdate,
-        newcomer: GroupMember,
-        update: impl FnOnce(&mut ConsumerGroup, Generation, Generation),
-    ) -> GroupOutcome {
-        let change = match heartbeat_result {
-            HeartbeatResult::Refused(outcome) => return outcome,
-            HeartbeatResult::Unchanged { generation, .. } => {
-                return GroupOutcome::HeartbeatAccepted { generation };
+        match (before, fact) {
+            (Some(before), Some(fact)) if before.id != fact.id => {
+                forget_recreated_topic(table, &topic)
             }
-            HeartbeatResult::Changes(change) => change,
-        };
-        let mut draft = self.draft();
-        let generation = draft.generation;
-        draft.learn(self, topic_update);
-        let id = newcomer.id.clone();
-        let newcomer = GroupMember { generation, joined_at: self.time_last, ..newcomer };
-        let consumer_group = draft.consumer_group(self, group);
-        match change {
-            HeartbeatChange::Join => consumer_group.add(generation, newcomer),
-            HeartbeatChange::TakeOver(old) => consumer_group.replace(old, generation, newcomer),
-            HeartbeatChange::Update(joined) => update(consumer_group, joined, generation),
+            (Some(before), Some(fact)) if before.partitions < fact.partitions => {
+                grown.push((topic, before.partitions..fact.partitions));
+            }
+            _ => {}
         }
-        draft.retarget(self, group);
-        if let Err(refused) = self.install(draft) {
-            return refused;
-        }
-        let member =
-            self.consumer_group(group).and_then(|consumer_group| consumer_group.member(&id));
-        let (_, member) = member.expect("it joined or was there before");
-        GroupOutcome::HeartbeatAccepted { generation: member.generation }
     }
-
-    pub(super) fn leave(&mut self, leave: &LeaveGroup) -> GroupOutcome {
-        let member = self
-            .consumer_group(&leave.group)
-            .and_then(|consumer_group| consumer_group.member(&leave.member));
-        let Some((joined, member)) = member else { return self.unknown_member(&leave.group) };
-        let stays = leave.stays && member.profile.instance.is_some();
-        let mut draft = self.draft();
-        let consumer_group = draft.consumer_group(self, &leave.group);
-        if stays {
-            consumer_group.release(joined, &TopicPartitions::new());
-            consumer_group.members.get_mut(&joined).expect("found above").away = true;
-        } else {
-            consumer_group.remove(joined);
-            draft.retarget(self, &leave.group);
-        }
-        self.install(draft).map_or_else(|refused| refused, |()| GroupOutcome::Left)
+    for (name, consumer_group) in draft.consumer_groups {
+        table.groups.entry(name.clone()).or_default().consumer_group = consumer_group;
+        expiry::note_members(table, &name);
+        table.drop_if_empty(&name);
     }
-
-    pub(super) fn expire(&mut self, expire: &ExpireMembers) -> GroupOutcome {
-        let Some(consumer_group) = self.consumer_group(&expire.group) else {
-            return GroupOutcome::UnknownGroup;
-        };
-        let same = |(id, joined): &&(_, Generation)| {
-            consumer_group.member(id).is_some_and(|(since, _)| since == *joined)
-        };
-        let gone: Vec<Generation> =
-            expire.members.iter().filter(same).map(|(_, joined)| *joined).collect();
-        if gone.is_empty() {
-            return GroupOutcome::Expired { members: 0 };
-        }
-        let mut draft = self.draft();
-        let consumer_group = draft.consumer_group(self, &expire.group);
-        for joined in &gone {
-            consumer_group.remove(*joined);
-        }
-        draft.retarget(self, &expire.group);
-        let members = gone.len();
-        self.install(draft).map_or_else(|refused| refused, |()| GroupOutcome::Expired { members })
+    for (topic, partitions) in grown {
+        begin_at_start(table, &topic, partitions);
     }
+    Ok(())
+}
 
-    /// Applies a topic update. With `with_offsets`, the table also keeps tracking topics for which
-    /// groups have only offsets.
-    pub(super) fn topics_changed(
-        &mut self,
-        topic_update: &TopicUpdate,
-        with_offsets: bool,
-    ) -> GroupOutcome {
-        let mut draft = self.draft();
-        draft.learn(self, topic_update);
-        let groups = draft.consumer_groups.len();
-        if let Err(refused) = self.install(draft) {
-            return refused;
+/// Commits offset 0 of a topic's new partitions for every group that reads the topic. These
+/// groups then miss no record, however late they notice and whatever their offset reset policy.
+/// A group is skipped if its new offsets don't fit in the table.
+fn begin_at_start(table: &mut GroupTable, topic: &TopicName, partitions: Range<u32>) {
+    let start = GroupOffset {
+        offset: 0,
+        metadata: None,
+        committed_at: table.time_last,
+        kafka: KafkaFields::default(),
+    };
+    for group in table.groups.values_mut() {
+        let mut known = group.offsets.range((topic.clone(), 0)..(topic.clone(), u32::MAX));
+        if known.next().is_none() && !group.consumer_group.subscribes(topic) {
+            continue;
         }
-        // Invariant: a topic with assigned partitions stays known. Otherwise a re-created topic of
-        // that name would be mistaken for it.
-        let consumer_groups = self.groups.values().map(|group| &group.consumer_group);
-        let used = consumer_groups.flat_map(|consumer_group| {
-            let members = consumer_group.members.values();
-            members
-                .flat_map(|member| &member.profile.topics)
-                .chain(consumer_group.assignments.keys())
+        let keys = partitions.clone().map(|partition| (topic.clone(), partition));
+        let new = keys.filter(|key| !group.offsets.contains_key(key));
+        let new: Vec<_> = new.map(|key| (key, start.clone())).collect();
+        let bytes = new.iter().map(|(key, offset)| offset_bytes(key, offset)).sum::<usize>();
+        if table.bytes + bytes <= GROUP_TABLE_BYTES_MAX {
+            table.bytes += bytes;
+            group.offsets.extend(new);
+        }
+    }
+}
+
+/// Handles a re-created topic: deletes the old offsets of the groups that it is assigned in.
+fn forget_recreated_topic(table: &mut GroupTable, topic: &TopicName) {
+    // Bound offsets may be those of the new topic, and are deleted by their incarnation.
+    if table.incarnations.contains_key(topic) {
+        return;
+    }
+    for group in table
+        .groups
+        .values_mut()
+        .filter(|group| group.consumer_group.assignments.contains_key(topic))
+    {
+        group.offsets.retain(|key, offset| {
+            let keep = key.0 != *topic;
+            table.bytes -= if keep { 0 } else { offset_bytes(key, offset) };
+            keep
         });
-        let read = self.groups.values().filter(|_| with_offsets);
-        let read = read.flat_map(Group::topics_with_offsets);
-        let needed: BTreeSet<&TopicName> = used.chain(read).collect();
-        self.topics.retain(|topic, _| needed.contains(topic));
-        self.bytes = self.compute_bytes();
-        GroupOutcome::TopicsLearned { groups }
-    }
-
-    /// Removes a deleted topic from all assignments.
-    pub(super) fn withdraw_topic(&mut self, topic: &TopicName) {
-        let mut draft = self.draft();
-        draft.topics.insert(topic.clone(), None);
-        draft.restage(self);
-        self.install(draft).expect("what is taken away needs no room");
-    }
-
-    /// Starts a staged change with the next generation.
-    fn draft(&self) -> Draft {
-        Draft {
-            generation: Generation(self.generation_last.0 + 1),
-            metadata_index: self.metadata_index,
-            topics: BTreeMap::new(),
-            consumer_groups: BTreeMap::new(),
-        }
-    }
-
-    /// Installs a staged change, unless it would exceed the table's size limit.
-    fn install(&mut self, mut draft: Draft) -> Result<(), GroupOutcome> {
-        let mut freed = 0;
-        let mut added = 0;
-        for (name, consumer_group) in &mut draft.consumer_groups {
-            let group = self.groups.get(name);
-            if consumer_group.members.is_empty() {
-                *consumer_group = ConsumerGroup::default();
-            } else {
-                consumer_group.settle(draft.generation, group.map(|group| &group.consumer_group));
-            }
-            added += consumer_group.bytes() + if group.is_none() { name.as_str().len() } else { 0 };
-            freed += group.map_or(0, |group| group.consumer_group.bytes());
-        }
-        for (topic, fact) in &draft.topics {
-            added += if fact.is_some() { topic_bytes(topic) } else { 0 };
-            freed += self.topics.get(topic).map_or(0, |_| topic_bytes(topic));
-        }
-        if added > freed && self.bytes + added - freed > GROUP_TABLE_BYTES_MAX {
-            return Err(GroupOutcome::TableFull { limit_bytes: GROUP_TABLE_BYTES_MAX });
-        }
-        self.bytes = self.bytes + added - freed;
-        self.metadata_index = draft.metadata_index;
-        if !draft.consumer_groups.is_empty() {
-            self.generation_last = draft.generation;
-        }
-        let mut grown: Vec<(TopicName, Range<u32>)> = Vec::new();
-        for (topic, fact) in draft.topics {
-            let before = match fact {
-                Some(fact) => self.topics.insert(topic.clone(), fact),
-                None => self.topics.remove(&topic),
-            };
-            match (before, fact) {
-                (Some(before), Some(fact)) if before.id != fact.id => {
-                    self.forget_recreated_topic(&topic)
-                }
-                (Some(before), Some(fact)) if before.partitions < fact.partitions => {
-                    grown.push((topic, before.partitions..fact.partitions));
-                }
-                _ => {}
-            }
-        }
-        for (name, consumer_group) in draft.consumer_groups {
-            self.groups.entry(name.clone()).or_default().consumer_group = consumer_group;
-            self.note_members(&name);
-            self.drop_if_empty(&name);
-        }
-        for (topic, partitions) in grown {
-            self.begin_at_start(&topic, partitions);
-        }
-        Ok(())
-    }
-
-    /// Commits offset 0 of a topic's new partitions for every group that reads the topic. These
-    /// groups then miss no record, however late they notice and whatever their offset reset policy.
-    /// A group is skipped if its new offsets don't fit in the table.
-    fn begin_at_start(&mut self, topic: &TopicName, partitions: Range<u32>) {
-        let start = GroupOffset {
-            offset: 0,
-            metadata: None,
-            committed_at: self.time_last,
-            kafka: KafkaFields::default(),
-        };
-        for group in self.groups.values_mut() {
-            let mut known = group.offsets.range((topic.clone(), 0)..(topic.clone(), u32::MAX));
-            if known.next().is_none() && !group.consumer_group.subscribes(topic) {
-                continue;
-            }
-            let keys = partitions.clone().map(|partition| (topic.clone(), partition));
-            let new = keys.filter(|key| !group.offsets.contains_key(key));
-            let new: Vec<_> = new.map(|key| (key, start.clone())).collect();
-            let bytes = new.iter().map(|(key, offset)| offset_bytes(key, offset)).sum::<usize>();
-            if self.bytes + bytes <= GROUP_TABLE_BYTES_MAX {
-                self.bytes += bytes;
-                group.offsets.extend(new);
-            }
-        }
-    }
-
-    /// Handles a re-created topic: deletes the old offsets of the groups that it is assigned in.
-    fn forget_recreated_topic(&mut self, topic: &TopicName) {
-        // Bound offsets may be those of the new topic, and are deleted by their incarnation.
-        if self.incarnations.contains_key(topic) {
-            return;
-        }
-        for group in self
-            .groups
-            .values_mut()
-            .filter(|group| group.consumer_group.assignments.contains_key(topic))
-        {
-            group.offsets.retain(|key, offset| {
-                let keep = key.0 != *topic;
-                self.bytes -= if keep { 0 } else { offset_bytes(key, offset) };
-                keep
-            });
-        }
     }
 }
 

@@ -138,39 +138,39 @@ impl GroupTable {
         self.apply_blank(at);
         self.time_last = self.time_last.max(command.time());
         if command.known_since() >= FeatureLevel::KAFKA_OFFSETS {
-            self.begin_tracking_usage();
+            expiry::begin_tracking_usage(self);
         }
         self.execute(command)
     }
 
     fn execute(&mut self, command: &GroupCommand) -> GroupOutcome {
         match command {
-            GroupCommand::Commit(commit) => self.commit(commit),
-            GroupCommand::Bound(bound) => self.commit_bound(bound),
-            GroupCommand::Restore(commit) => self.store_offsets(commit, true),
+            GroupCommand::Commit(commit) => commit::commit(self, commit),
+            GroupCommand::Bound(bound) => incarnations::commit_bound(self, bound),
+            GroupCommand::Restore(commit) => commit::store_offsets(self, commit, true),
             GroupCommand::Delete { group } => self.delete(group),
-            GroupCommand::DeleteOffsets(delete) => self.delete_offsets(delete),
+            GroupCommand::DeleteOffsets(delete) => deletion::delete_offsets(self, delete),
             GroupCommand::ForgetTopic { topic } => {
-                self.withdraw_topic(topic);
+                membership::withdraw_topic(self, topic);
                 self.delete_offsets_of(topic)
             }
             GroupCommand::ForgetIncarnation { topic, first_group } => {
-                self.forget_incarnation(topic, *first_group)
+                incarnations::forget_incarnation(self, topic, *first_group)
             }
-            GroupCommand::Heartbeat(heartbeat) => self.heartbeat(heartbeat),
-            GroupCommand::KafkaHeartbeat(heartbeat) => self.kafka_heartbeat(heartbeat),
-            GroupCommand::Leave(leave) => self.leave(leave),
-            GroupCommand::Expire(expire) => self.expire(expire),
-            GroupCommand::ExpireOffsets(expire) => self.expire_offsets(expire),
+            GroupCommand::Heartbeat(heartbeat) => membership::heartbeat(self, heartbeat),
+            GroupCommand::KafkaHeartbeat(heartbeat) => kafka::kafka_heartbeat(self, heartbeat),
+            GroupCommand::Leave(leave) => membership::leave(self, leave),
+            GroupCommand::Expire(expire) => membership::expire(self, expire),
+            GroupCommand::ExpireOffsets(expire) => expiry::expire_offsets(self, expire),
             GroupCommand::TopicsChanged { topic_update, .. } => {
-                self.topics_changed(topic_update, false)
+                membership::topics_changed(self, topic_update, false)
             }
             GroupCommand::TopicsRead { topic_update, .. } => {
-                self.topics_changed(topic_update, true)
+                membership::topics_changed(self, topic_update, true)
             }
-            GroupCommand::Classic(classic) => self.apply_classic(classic),
+            GroupCommand::Classic(classic) => classic::apply_classic(self, classic),
             GroupCommand::Stage(stage) => {
-                self.stage(stage).err().unwrap_or(GroupOutcome::Committed)
+                pending::stage(self, stage).err().unwrap_or(GroupOutcome::Committed)
             }
             GroupCommand::Transactions { commands, time } => GroupOutcome::Transactions(
                 commands.iter().map(|command| self.apply_transaction(command, *time)).collect(),

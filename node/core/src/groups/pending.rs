@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use super::classic::{ClassicCommitter, ClassicOutcome};
 use super::snapshot::{USAGE_VERSION, read_offsets, write_offsets};
 use super::{
-    CommitOffsets, GroupOffset, GroupOutcome, GroupTable, KafkaFields, OffsetCommit, offset_bytes,
+    CommitOffsets, GroupOffset, GroupOutcome, GroupTable, KafkaFields, OffsetCommit, commit,
+    offset_bytes,
 };
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{GroupName, ProducerEpoch, ProducerId, TopicName};
@@ -45,56 +46,6 @@ impl GroupTable {
         &self.pending.commits
     }
 
-    pub(super) fn stage(&mut self, stage: &StageOffsets) -> Result<(), GroupOutcome> {
-        let StageOffsets { transaction, commit, classic } = stage;
-        if self.pending.ended.get(&transaction.session.producer) >= Some(&transaction.rank()) {
-            return Err(GroupOutcome::TransactionEnded);
-        }
-        match classic.as_ref().map(|classic| self.may_commit_as_classic(&commit.group, classic)) {
-            // A partition's next owner waits for pending offsets, so a rebalance does no harm.
-            Some(Ok(()) | Err(GroupOutcome::Classic(ClassicOutcome::Rebalancing))) => {}
-            Some(Err(refused)) => return Err(refused),
-            // Kafka clients from before KIP-447 name no member, and are fenced by their id alone.
-            None if transaction.id.is_some() && commit.committer.is_none() => {}
-            None => self.may_commit(commit)?,
-        }
-        let offsets = self.check_offsets(commit, commit.reset)?;
-        // An atomic append that advances nothing has processed its events a second time.
-        let is_stored = |((topic, partition), own): (&(TopicName, u32), &GroupOffset)| {
-            self.offset(&commit.group, topic, *partition).is_some_and(|it| it.offset == own.offset)
-        };
-        if !commit.reset
-            && offsets.iter().all(is_stored)
-            && let Some(OffsetCommit { topic, partition, offset, .. }) =
-                commit.offsets.first().cloned()
-        {
-            return Err(GroupOutcome::Regression { topic, partition, committed: offset });
-        }
-        let commits = &mut self.pending.commits;
-        let overlaps = |other: &PendingCommit| {
-            other.group == commit.group && offsets.keys().any(|key| other.offsets.contains_key(key))
-        };
-        let is_same = |other: &PendingCommit| {
-            other.transaction == *transaction
-                && other.group == commit.group
-                && positions(&other.offsets).eq(positions(&offsets))
-        };
-        if !commit.reset && commits.iter().any(is_same) {
-            return Ok(());
-        }
-        let all = commits.iter().flat_map(|pending| &pending.offsets).chain(&offsets);
-        let bytes: usize = all.map(|(key, offset)| offset_bytes(key, offset)).sum();
-        if commits.len() >= TRANSACTIONS_ACTIVE_MAX
-            || bytes > PENDING_OFFSET_BYTES_MAX
-            || !commit.reset && commits.iter().any(overlaps)
-        {
-            return Err(GroupOutcome::OffsetsPending);
-        }
-        let (transaction, group) = (transaction.clone(), commit.group.clone());
-        commits.push(PendingCommit { transaction, group, offsets });
-        Ok(())
-    }
-
     /// Can't fail, so the table may exceed its limit by [`PENDING_OFFSET_BYTES_MAX`].
     pub fn apply_marker(&mut self, transaction: &Transaction, decision: Decision) {
         let producer = transaction.session.producer;
@@ -106,10 +57,59 @@ impl GroupTable {
             let PendingCommit { group, offsets, .. } = self.pending.commits.remove(index);
             if decision == Decision::Commit {
                 self.pending.supersede(index, &group, &offsets, true);
-                self.put_offsets(&group, offsets);
+                commit::put_offsets(self, &group, offsets);
             }
         }
     }
+}
+
+pub(super) fn stage(table: &mut GroupTable, stage: &StageOffsets) -> Result<(), GroupOutcome> {
+    let StageOffsets { transaction, commit, classic } = stage;
+    if table.pending.ended.get(&transaction.session.producer) >= Some(&transaction.rank()) {
+        return Err(GroupOutcome::TransactionEnded);
+    }
+    match classic.as_ref().map(|classic| table.may_commit_as_classic(&commit.group, classic)) {
+        // A partition's next owner waits for pending offsets, so a rebalance does no harm.
+        Some(Ok(()) | Err(GroupOutcome::Classic(ClassicOutcome::Rebalancing))) => {}
+        Some(Err(refused)) => return Err(refused),
+        // Kafka clients from before KIP-447 name no member, and are fenced by their id alone.
+        None if transaction.id.is_some() && commit.committer.is_none() => {}
+        None => commit::may_commit(table, commit)?,
+    }
+    let offsets = commit::check_offsets(table, commit, commit.reset)?;
+    // An atomic append that advances nothing has processed its events a second time.
+    let is_stored = |((topic, partition), own): (&(TopicName, u32), &GroupOffset)| {
+        table.offset(&commit.group, topic, *partition).is_some_and(|it| it.offset == own.offset)
+    };
+    if !commit.reset
+        && offsets.iter().all(is_stored)
+        && let Some(OffsetCommit { topic, partition, offset, .. }) = commit.offsets.first().cloned()
+    {
+        return Err(GroupOutcome::Regression { topic, partition, committed: offset });
+    }
+    let commits = &mut table.pending.commits;
+    let overlaps = |other: &PendingCommit| {
+        other.group == commit.group && offsets.keys().any(|key| other.offsets.contains_key(key))
+    };
+    let is_same = |other: &PendingCommit| {
+        other.transaction == *transaction
+            && other.group == commit.group
+            && positions(&other.offsets).eq(positions(&offsets))
+    };
+    if !commit.reset && commits.iter().any(is_same) {
+        return Ok(());
+    }
+    let all = commits.iter().flat_map(|pending| &pending.offsets).chain(&offsets);
+    let bytes: usize = all.map(|(key, offset)| offset_bytes(key, offset)).sum();
+    if commits.len() >= TRANSACTIONS_ACTIVE_MAX
+        || bytes > PENDING_OFFSET_BYTES_MAX
+        || !commit.reset && commits.iter().any(overlaps)
+    {
+        return Err(GroupOutcome::OffsetsPending);
+    }
+    let (transaction, group) = (transaction.clone(), commit.group.clone());
+    commits.push(PendingCommit { transaction, group, offsets });
+    Ok(())
 }
 
 impl PendingOffsets {

@@ -14,7 +14,7 @@ use super::consumer_group::{
 };
 use super::heartbeat::TopicFact;
 use super::kafka::KafkaMember;
-use super::{Group, GroupOffset, GroupTable, GroupType, KafkaFields, PendingOffsets};
+use super::{Group, GroupOffset, GroupTable, GroupType, KafkaFields, PendingOffsets, kafka};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{Generation, GroupId, GroupName, MemberId, TopicName};
@@ -50,7 +50,7 @@ impl GroupTable {
     #[must_use]
     pub fn encode_snapshot(&self) -> Bytes {
         let mut writer = Writer::with_capacity(self.bytes + 256);
-        let version = self.version();
+        let version = version_of(self);
         writer.u8(version);
         RaftPosition::write_option(self.applied, &mut writer);
         Membership::write_option(self.membership.as_ref(), &mut writer);
@@ -157,7 +157,7 @@ impl GroupTable {
                 }
             }
         }
-        if table.version() != version {
+        if version_of(&table) != version {
             return Err(reader.invalid("a table that an older version could tell"));
         }
         reader.finish()?;
@@ -165,38 +165,39 @@ impl GroupTable {
         Ok(table)
     }
 
-    /// The lowest snapshot version that can represent the table.
-    fn version(&self) -> u8 {
-        let had_members = self.generation_last != Generation::default()
-            || self.metadata_index != 0
-            || !self.topics.is_empty();
-        if !self.incarnations.is_empty() {
-            INCARNATIONS_VERSION
-        } else if self.transactions != TransactionTable::default()
-            || self.pending != PendingOffsets::default()
-        {
-            TRANSACTIONS_VERSION
-        } else if self.tracks_usage {
-            USAGE_VERSION
-        } else if self.classic_last != ClassicGeneration::default() || self.has_kafka_members() {
-            KAFKA_VERSION
-        } else if had_members {
-            MEMBERS_VERSION
-        } else {
-            OFFSETS_VERSION
-        }
-    }
-
     /// The feature level that a build must support to read the table's snapshot.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
-        match self.version() {
+        match version_of(self) {
             INCARNATIONS_VERSION => FeatureLevel::INCARNATIONS,
             TRANSACTIONS_VERSION => FeatureLevel::TRANSACTIONS,
             USAGE_VERSION => FeatureLevel::KAFKA_OFFSETS,
             KAFKA_VERSION => FeatureLevel::KAFKA,
             _ => FeatureLevel::FIRST,
         }
+    }
+}
+
+/// The lowest snapshot version that can represent the table.
+fn version_of(table: &GroupTable) -> u8 {
+    let had_members = table.generation_last != Generation::default()
+        || table.metadata_index != 0
+        || !table.topics.is_empty();
+    if !table.incarnations.is_empty() {
+        INCARNATIONS_VERSION
+    } else if table.transactions != TransactionTable::default()
+        || table.pending != PendingOffsets::default()
+    {
+        TRANSACTIONS_VERSION
+    } else if table.tracks_usage {
+        USAGE_VERSION
+    } else if table.classic_last != ClassicGeneration::default() || kafka::has_kafka_members(table)
+    {
+        KAFKA_VERSION
+    } else if had_members {
+        MEMBERS_VERSION
+    } else {
+        OFFSETS_VERSION
     }
 }
 

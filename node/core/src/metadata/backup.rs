@@ -130,98 +130,102 @@ impl MetadataState {
         let other = self.backup.sources.get(&folder).map(|source| source.url.as_str());
         other.filter(|url| !url.is_empty()).or(self.settings.object_store())
     }
+}
 
-    pub(super) fn change_backup(&mut self, index: u64, command: &BackupCommand) -> MetadataOutcome {
-        if command.folder != self.backup_folder() {
-            return MetadataOutcome::SettingsStale;
-        }
-        let backup = Arc::make_mut(&mut self.backup);
-        match &command.change {
-            BackupChange::Begin { url, has_predecessor } => {
-                let old = self.settings.object_store().map(str::to_owned);
-                let overrides = self.settings.overrides(&Scope::Cluster);
-                self.settings.set(&Scope::Cluster, overrides.with_object_store(Some(url)));
-                self.leave_folder(old.as_deref(), *has_predecessor);
-            }
-            BackupChange::Round { sequence, .. } if *sequence < backup.sequence => {}
-            BackupChange::Round { sequence, erasure_id_last, status } => {
-                (backup.sequence, backup.sequence_index) = (*sequence, index);
-                backup.status = status.clone();
-                Arc::make_mut(&mut backup.unrecorded).retain(|key| key.id > *erasure_id_last);
-            }
-            BackupChange::Job { job, state, erased_id_last } => {
-                backup.jobs.insert(*job, state.clone());
-                backup.erased_id_last = backup.erased_id_last.max(*erased_id_last);
-            }
-            BackupChange::Fence { successor } => backup.successor = Some(*successor),
-            BackupChange::SourceDeleted { folder } => {
-                backup.sources.entry(*folder).and_modify(|source| source.is_predecessor = false);
-            }
-        }
-        MetadataOutcome::Configured
+pub(super) fn change_backup(
+    metadata: &mut MetadataState,
+    index: u64,
+    command: &BackupCommand,
+) -> MetadataOutcome {
+    if command.folder != metadata.backup_folder() {
+        return MetadataOutcome::SettingsStale;
     }
-
-    /// Call it AFTER the store was set, moved or unset; `old` is the one before.
-    pub(super) fn note_store_change(&mut self, old: Option<&str>) {
-        match (old, self.settings.object_store()) {
-            _ if self.level < FeatureLevel::BACKUP_RECORD => {}
-            (Some(_), None) => self.leave_folder(old, false),
-            (None, Some(_)) => self.skip_complete_erasures(),
-            (None, None) | (Some(_), Some(_)) => {}
+    let backup = Arc::make_mut(&mut metadata.backup);
+    match &command.change {
+        BackupChange::Begin { url, has_predecessor } => {
+            let old = metadata.settings.object_store().map(str::to_owned);
+            let overrides = metadata.settings.overrides(&Scope::Cluster);
+            metadata.settings.set(&Scope::Cluster, overrides.with_object_store(Some(url)));
+            leave_folder(metadata, old.as_deref(), *has_predecessor);
+        }
+        BackupChange::Round { sequence, .. } if *sequence < backup.sequence => {}
+        BackupChange::Round { sequence, erasure_id_last, status } => {
+            (backup.sequence, backup.sequence_index) = (*sequence, index);
+            backup.status = status.clone();
+            Arc::make_mut(&mut backup.unrecorded).retain(|key| key.id > *erasure_id_last);
+        }
+        BackupChange::Job { job, state, erased_id_last } => {
+            backup.jobs.insert(*job, state.clone());
+            backup.erased_id_last = backup.erased_id_last.max(*erased_id_last);
+        }
+        BackupChange::Fence { successor } => backup.successor = Some(*successor),
+        BackupChange::SourceDeleted { folder } => {
+            backup.sources.entry(*folder).and_modify(|source| source.is_predecessor = false);
         }
     }
+    MetadataOutcome::Configured
+}
 
-    /// Gives the backup a new folder, so that no late upload of the old one can disturb it. Its
-    /// name begins like the cluster's id. `old` is the store of the folder so far.
-    pub(super) fn leave_folder(&mut self, old: Option<&str>, is_predecessor: bool) {
-        let (left, url) = (self.backup_folder(), self.settings.object_store());
-        let index = self.applied.map_or(0, |applied| applied.index);
-        let (_, low) = derived_uuid(&[left.0.as_bytes(), &index.to_be_bytes()]).as_u64_pair();
-        let (high, _) = self.cluster_id.unwrap_or(left).0.as_u64_pair();
-        let BackupRecord { mut sources, mut unrecorded, .. } = BackupRecord::clone(&self.backup);
-        if let Some(old) = old {
-            sources.insert(left, Source { url: String::new(), is_predecessor });
-            for source in sources.values_mut().filter(|it| it.url.is_empty() && url != Some(old)) {
-                old.clone_into(&mut source.url);
-            }
-        }
-        if !is_predecessor {
-            sources.values_mut().for_each(|source| source.is_predecessor = false);
-        }
-        if url.is_none() {
-            unrecorded = Arc::default();
-        }
-        let folder = Some(ClusterId(Uuid::from_u64_pair(high, low)));
-        self.backup = Arc::new(BackupRecord { folder, unrecorded, ..BackupRecord::default() });
-        self.add_sources(sources);
-        if !is_predecessor {
-            self.skip_complete_erasures();
+/// Call it AFTER the store was set, moved or unset; `old` is the one before.
+pub(super) fn note_store_change(metadata: &mut MetadataState, old: Option<&str>) {
+    match (old, metadata.settings.object_store()) {
+        _ if metadata.level < FeatureLevel::BACKUP_RECORD => {}
+        (Some(_), None) => leave_folder(metadata, old, false),
+        (None, Some(_)) => skip_complete_erasures(metadata),
+        (None, None) | (Some(_), Some(_)) => {}
+    }
+}
+
+/// Gives the backup a new folder, so that no late upload of the old one can disturb it. Its
+/// name begins like the cluster's id. `old` is the store of the folder so far.
+pub(super) fn leave_folder(metadata: &mut MetadataState, old: Option<&str>, is_predecessor: bool) {
+    let (left, url) = (metadata.backup_folder(), metadata.settings.object_store());
+    let index = metadata.applied.map_or(0, |applied| applied.index);
+    let (_, low) = derived_uuid(&[left.0.as_bytes(), &index.to_be_bytes()]).as_u64_pair();
+    let (high, _) = metadata.cluster_id.unwrap_or(left).0.as_u64_pair();
+    let BackupRecord { mut sources, mut unrecorded, .. } = BackupRecord::clone(&metadata.backup);
+    if let Some(old) = old {
+        sources.insert(left, Source { url: String::new(), is_predecessor });
+        for source in sources.values_mut().filter(|it| it.url.is_empty() && url != Some(old)) {
+            old.clone_into(&mut source.url);
         }
     }
-
-    /// Beyond the limit, it forgets the folders of the own store first: they need no URL.
-    pub(super) fn add_sources(&mut self, new: BTreeMap<ClusterId, Source>) {
-        let sources = &mut Arc::make_mut(&mut self.backup).sources;
-        let is_new = Vec::from_iter(new.keys().copied());
-        for (folder, Source { url, is_predecessor }) in new {
-            let known = sources.entry(folder).or_default();
-            (known.url, known.is_predecessor) = (url, known.is_predecessor || is_predecessor);
-        }
-        let rank = |(folder, it): &(&ClusterId, &Source)| {
-            (is_new.contains(folder), it.is_predecessor, !it.url.is_empty())
-        };
-        while sources.len() > BACKUP_SOURCES_MAX
-            && let Some((&folder, _)) = sources.iter().min_by_key(rank)
-        {
-            sources.remove(&folder);
-        }
+    if !is_predecessor {
+        sources.values_mut().for_each(|source| source.is_predecessor = false);
     }
-
-    /// A new backup never gets the records of those.
-    fn skip_complete_erasures(&mut self) {
-        let open = self.open_erasures().next().map(|(id, _)| id - 1);
-        Arc::make_mut(&mut self.backup).erased_id_last = open.unwrap_or(self.erasure_id_last());
+    if url.is_none() {
+        unrecorded = Arc::default();
     }
+    let folder = Some(ClusterId(Uuid::from_u64_pair(high, low)));
+    metadata.backup = Arc::new(BackupRecord { folder, unrecorded, ..BackupRecord::default() });
+    add_sources(metadata, sources);
+    if !is_predecessor {
+        skip_complete_erasures(metadata);
+    }
+}
+
+/// Beyond the limit, it forgets the folders of the own store first: they need no URL.
+pub(super) fn add_sources(metadata: &mut MetadataState, new: BTreeMap<ClusterId, Source>) {
+    let sources = &mut Arc::make_mut(&mut metadata.backup).sources;
+    let is_new = Vec::from_iter(new.keys().copied());
+    for (folder, Source { url, is_predecessor }) in new {
+        let known = sources.entry(folder).or_default();
+        (known.url, known.is_predecessor) = (url, known.is_predecessor || is_predecessor);
+    }
+    let rank = |(folder, it): &(&ClusterId, &Source)| {
+        (is_new.contains(folder), it.is_predecessor, !it.url.is_empty())
+    };
+    while sources.len() > BACKUP_SOURCES_MAX
+        && let Some((&folder, _)) = sources.iter().min_by_key(rank)
+    {
+        sources.remove(&folder);
+    }
+}
+
+/// A new backup never gets the records of those.
+fn skip_complete_erasures(metadata: &mut MetadataState) {
+    let open = metadata.open_erasures().next().map(|(id, _)| id - 1);
+    Arc::make_mut(&mut metadata.backup).erased_id_last = open.unwrap_or(metadata.erasure_id_last());
 }
 
 impl BackupRecord {

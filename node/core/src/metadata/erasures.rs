@@ -92,7 +92,7 @@ impl MetadataState {
 
     /// The keys of the open erasures, and those that no manifest has yet. Some are there twice.
     pub fn erased_keys(&self) -> impl Iterator<Item = ErasedKey> {
-        let open = self.open_erasures().map(|(id, erasure)| self.erased_key(id, &erasure.request));
+        let open = self.open_erasures().map(|(id, erasure)| erased_key(self, id, &erasure.request));
         self.backup.unrecorded.iter().cloned().chain(open)
     }
 
@@ -119,143 +119,148 @@ impl MetadataState {
         let relatives = self.relatives(topic).into_iter();
         relatives.flat_map(|(name, record)| record.names(name)).map(TopicName::as_str).collect()
     }
+}
 
-    /// Begins all these erasures or none. Their ids are successive, and the outcome has the first
-    /// of the originals.
-    pub(super) fn erase_everywhere(&mut self, all: &[EraseRelatives]) -> MetadataOutcome {
-        let Some(own) = all.last().and_then(|originals| originals.requests.first()) else {
-            return MetadataOutcome::UnknownTopic;
+/// Begins all these erasures or none. Their ids are successive, and the outcome has the first
+/// of the originals.
+pub(super) fn erase_everywhere(
+    metadata: &mut MetadataState,
+    all: &[EraseRelatives],
+) -> MetadataOutcome {
+    let Some(own) = all.last().and_then(|originals| originals.requests.first()) else {
+        return MetadataOutcome::UnknownTopic;
+    };
+    if let Some((id, _)) = metadata.open_erasures().find(|(_, it)| it.request == *own) {
+        return MetadataOutcome::ErasureBegun { id };
+    }
+    let holders = metadata.holders_of_copies(&own.topic).into_iter().map(|(holder, _)| holder);
+    let topics = holders.chain([&own.topic]).flat_map(|topic| metadata.relatives(topic));
+    let requests = all.iter().flat_map(|it| &it.requests);
+    if !topics.map(|(_, topic)| topic.id).eq(requests.clone().map(|it| it.topic_id)) {
+        return MetadataOutcome::SettingsStale;
+    }
+    if !has_room_for_erasures(metadata, requests.count(), all.iter().map(|it| it.names.len()).sum())
+    {
+        return MetadataOutcome::ErasuresFull;
+    }
+    let mut id = 0;
+    for EraseRelatives { requests, names } in all {
+        id = metadata.erasure_id_last() + 1;
+        for request in requests {
+            begin_erasure(metadata, request);
+        }
+        for (salt, digest) in names.iter().copied() {
+            keep_for_backup(metadata, ErasedKey { id, salt, digest, partitions: None });
+        }
+    }
+    MetadataOutcome::ErasureBegun { id }
+}
+
+pub(super) fn erase(metadata: &mut MetadataState, request: &Erase) -> MetadataOutcome {
+    if metadata.any_topic(&request.topic).is_none_or(|topic| topic.id != request.topic_id) {
+        return MetadataOutcome::UnknownTopic;
+    }
+    if let Some((id, _)) = metadata.open_erasures().find(|(_, it)| it.request == *request) {
+        return MetadataOutcome::ErasureBegun { id };
+    }
+    if !has_room_for_erasures(metadata, 1, 0) {
+        return MetadataOutcome::ErasuresFull;
+    }
+    begin_erasure(metadata, request);
+    MetadataOutcome::ErasureBegun { id: metadata.erasure_id_last() }
+}
+
+fn begin_erasure(metadata: &mut MetadataState, request: &Erase) {
+    let id = metadata.erasure_id_last() + 1;
+    let (removed, swept) = Default::default();
+    let erasure =
+        Erasure { request: request.clone(), removed, removed_index: 0, swept, done_ms: None };
+    Arc::make_mut(&mut metadata.erasures).insert(id, Arc::new(erasure));
+    keep_for_backup(metadata, erased_key(metadata, id, request));
+}
+
+fn has_room_for_erasures(metadata: &MetadataState, topics: usize, names: usize) -> bool {
+    metadata.open_erasures().count() + topics <= ERASURES_OPEN_MAX
+        && metadata.backup.unrecorded.len() + topics + names <= ERASED_KEYS_UNRECORDED_MAX
+}
+
+fn erased_key(metadata: &MetadataState, id: u64, request: &Erase) -> ErasedKey {
+    let topic = metadata.any_topic(&request.topic).filter(|topic| topic.id == request.topic_id);
+    let salt = topic.map_or(request.topic_id, TopicRecord::salt);
+    ErasedKey { id, salt, digest: request.key, partitions: Some(request.partitions) }
+}
+
+/// An erasure in a deleted topic completes without the backup, and then forgets its key.
+fn keep_for_backup(metadata: &mut MetadataState, key: ErasedKey) {
+    if metadata.level >= FeatureLevel::BACKUP_RECORD && metadata.settings.object_store().is_some() {
+        Arc::make_mut(&mut Arc::make_mut(&mut metadata.backup).unrecorded).push(key);
+    }
+}
+
+pub(super) fn report_erasures(
+    metadata: &mut MetadataState,
+    index: u64,
+    report: &ErasureReport,
+) -> MetadataOutcome {
+    let members = BTreeSet::from_iter(metadata.members().map(|(node, _)| node));
+    if !members.contains(&report.node) {
+        return MetadataOutcome::UnknownNode;
+    }
+    let erasures = Arc::make_mut(&mut metadata.erasures);
+    for id in &report.ids {
+        let open = erasures.get_mut(id).filter(|erasure| erasure.done_ms.is_none());
+        let Some(erasure) = open.map(Arc::make_mut) else { continue };
+        if erasure.removed.insert(report.node) {
+            erasure.removed_index = index;
+            erasure.swept.clear();
+        } else if report.swept_after >= Some(erasure.removed_index) {
+            erasure.swept.insert(report.node);
+        }
+        if erasure.swept.is_superset(&members) {
+            (erasure.removed, erasure.swept) = Default::default();
+            (erasure.request.key, erasure.done_ms) = (KeyDigest([0; 16]), Some(report.time_ms));
+        }
+    }
+    let mut done = erasures.iter().rev().filter(|(_, erasure)| erasure.done_ms.is_some());
+    if let Some((&forgotten, _)) = done.nth(ERASURES_DONE_MAX) {
+        erasures.retain(|id, erasure| *id > forgotten || erasure.done_ms.is_none());
+    }
+    MetadataOutcome::NodeUpdated
+}
+
+pub(super) fn write_erasures(metadata: &MetadataState, writer: &mut Writer) {
+    writer.count(metadata.erasures.len());
+    for (id, erasure) in metadata.erasures.iter() {
+        writer.u64(*id);
+        erasure.request.write(writer);
+        for nodes in [&erasure.removed, &erasure.swept] {
+            writer.count(nodes.len());
+            nodes.iter().for_each(|node| node.write(writer));
+        }
+        writer.u64(erasure.removed_index);
+        writer.option(erasure.done_ms, Writer::u64);
+    }
+}
+
+pub(super) fn read_erasures(
+    metadata: &mut MetadataState,
+    reader: &mut Reader,
+) -> Result<(), DecodeError> {
+    let nodes =
+        |reader: &mut Reader| reader.list(usize::MAX, 16, NodeUuid::read).map(BTreeSet::from_iter);
+    let erasures = reader.list(ERASURES_OPEN_MAX + ERASURES_DONE_MAX, 64, |reader| {
+        let id = reader.u64()?;
+        let erasure = Erasure {
+            request: Erase::read(reader)?,
+            removed: nodes(reader)?,
+            swept: nodes(reader)?,
+            removed_index: reader.u64()?,
+            done_ms: reader.option(Reader::u64)?,
         };
-        if let Some((id, _)) = self.open_erasures().find(|(_, it)| it.request == *own) {
-            return MetadataOutcome::ErasureBegun { id };
-        }
-        let holders = self.holders_of_copies(&own.topic).into_iter().map(|(holder, _)| holder);
-        let topics = holders.chain([&own.topic]).flat_map(|topic| self.relatives(topic));
-        let requests = all.iter().flat_map(|it| &it.requests);
-        if !topics.map(|(_, topic)| topic.id).eq(requests.clone().map(|it| it.topic_id)) {
-            return MetadataOutcome::SettingsStale;
-        }
-        if !self.has_room_for_erasures(requests.count(), all.iter().map(|it| it.names.len()).sum())
-        {
-            return MetadataOutcome::ErasuresFull;
-        }
-        let mut id = 0;
-        for EraseRelatives { requests, names } in all {
-            id = self.erasure_id_last() + 1;
-            for request in requests {
-                self.begin_erasure(request);
-            }
-            for (salt, digest) in names.iter().copied() {
-                self.keep_for_backup(ErasedKey { id, salt, digest, partitions: None });
-            }
-        }
-        MetadataOutcome::ErasureBegun { id }
-    }
-
-    pub(super) fn erase(&mut self, request: &Erase) -> MetadataOutcome {
-        if self.any_topic(&request.topic).is_none_or(|topic| topic.id != request.topic_id) {
-            return MetadataOutcome::UnknownTopic;
-        }
-        if let Some((id, _)) = self.open_erasures().find(|(_, it)| it.request == *request) {
-            return MetadataOutcome::ErasureBegun { id };
-        }
-        if !self.has_room_for_erasures(1, 0) {
-            return MetadataOutcome::ErasuresFull;
-        }
-        self.begin_erasure(request);
-        MetadataOutcome::ErasureBegun { id: self.erasure_id_last() }
-    }
-
-    fn begin_erasure(&mut self, request: &Erase) {
-        let id = self.erasure_id_last() + 1;
-        let (removed, swept) = Default::default();
-        let erasure =
-            Erasure { request: request.clone(), removed, removed_index: 0, swept, done_ms: None };
-        Arc::make_mut(&mut self.erasures).insert(id, Arc::new(erasure));
-        self.keep_for_backup(self.erased_key(id, request));
-    }
-
-    fn has_room_for_erasures(&self, topics: usize, names: usize) -> bool {
-        self.open_erasures().count() + topics <= ERASURES_OPEN_MAX
-            && self.backup.unrecorded.len() + topics + names <= ERASED_KEYS_UNRECORDED_MAX
-    }
-
-    fn erased_key(&self, id: u64, request: &Erase) -> ErasedKey {
-        let topic = self.any_topic(&request.topic).filter(|topic| topic.id == request.topic_id);
-        let salt = topic.map_or(request.topic_id, TopicRecord::salt);
-        ErasedKey { id, salt, digest: request.key, partitions: Some(request.partitions) }
-    }
-
-    /// An erasure in a deleted topic completes without the backup, and then forgets its key.
-    fn keep_for_backup(&mut self, key: ErasedKey) {
-        if self.level >= FeatureLevel::BACKUP_RECORD && self.settings.object_store().is_some() {
-            Arc::make_mut(&mut Arc::make_mut(&mut self.backup).unrecorded).push(key);
-        }
-    }
-
-    pub(super) fn report_erasures(
-        &mut self,
-        index: u64,
-        report: &ErasureReport,
-    ) -> MetadataOutcome {
-        let members = BTreeSet::from_iter(self.members().map(|(node, _)| node));
-        if !members.contains(&report.node) {
-            return MetadataOutcome::UnknownNode;
-        }
-        let erasures = Arc::make_mut(&mut self.erasures);
-        for id in &report.ids {
-            let open = erasures.get_mut(id).filter(|erasure| erasure.done_ms.is_none());
-            let Some(erasure) = open.map(Arc::make_mut) else { continue };
-            if erasure.removed.insert(report.node) {
-                erasure.removed_index = index;
-                erasure.swept.clear();
-            } else if report.swept_after >= Some(erasure.removed_index) {
-                erasure.swept.insert(report.node);
-            }
-            if erasure.swept.is_superset(&members) {
-                (erasure.removed, erasure.swept) = Default::default();
-                (erasure.request.key, erasure.done_ms) = (KeyDigest([0; 16]), Some(report.time_ms));
-            }
-        }
-        let mut done = erasures.iter().rev().filter(|(_, erasure)| erasure.done_ms.is_some());
-        if let Some((&forgotten, _)) = done.nth(ERASURES_DONE_MAX) {
-            erasures.retain(|id, erasure| *id > forgotten || erasure.done_ms.is_none());
-        }
-        MetadataOutcome::NodeUpdated
-    }
-
-    pub(super) fn write_erasures(&self, writer: &mut Writer) {
-        writer.count(self.erasures.len());
-        for (id, erasure) in self.erasures.iter() {
-            writer.u64(*id);
-            erasure.request.write(writer);
-            for nodes in [&erasure.removed, &erasure.swept] {
-                writer.count(nodes.len());
-                nodes.iter().for_each(|node| node.write(writer));
-            }
-            writer.u64(erasure.removed_index);
-            writer.option(erasure.done_ms, Writer::u64);
-        }
-    }
-
-    pub(super) fn read_erasures(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
-        let nodes = |reader: &mut Reader| {
-            reader.list(usize::MAX, 16, NodeUuid::read).map(BTreeSet::from_iter)
-        };
-        let erasures = reader.list(ERASURES_OPEN_MAX + ERASURES_DONE_MAX, 64, |reader| {
-            let id = reader.u64()?;
-            let erasure = Erasure {
-                request: Erase::read(reader)?,
-                removed: nodes(reader)?,
-                swept: nodes(reader)?,
-                removed_index: reader.u64()?,
-                done_ms: reader.option(Reader::u64)?,
-            };
-            Ok((id, Arc::new(erasure)))
-        })?;
-        self.erasures = Arc::new(erasures.into_iter().collect());
-        Ok(())
-    }
+        Ok((id, Arc::new(erasure)))
+    })?;
+    metadata.erasures = Arc::new(erasures.into_iter().collect());
+    Ok(())
 }
 
 impl Erase {

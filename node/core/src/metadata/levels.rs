@@ -30,10 +30,10 @@ impl MetadataState {
             self.members().filter(move |(_, node)| !node.version.levels().contains(level));
         without.map(|(uuid, _)| uuid)
     }
+}
 
-    pub(super) fn finalize_level(&mut self, level: FeatureLevel) -> MetadataOutcome {
-        // A level never decreases, because its formats may already be stored everywhere.
-        self.level = self.level.max(level);
-        MetadataOutcome::LevelFinalized { level: self.level }
-    }
+pub(super) fn finalize_level(metadata: &mut MetadataState, level: FeatureLevel) -> MetadataOutcome {
+    // A level never decreases, because its formats may already be stored everywhere.
+    metadata.level = metadata.level.max(level);
+    MetadataOutcome::LevelFinalized { level: metadata.level }
 }

@@ -25,19 +25,17 @@ impl NodeRecord {
     }
 }
 
-impl MetadataState {
-    pub(super) fn set_more_addresses(
-        &mut self,
-        node: NodeUuid,
-        addresses: &MoreAddresses,
-    ) -> MetadataOutcome {
-        match self.nodes.get_mut(&node).filter(|record| record.is_member()) {
-            Some(record) => {
-                record.more_addresses = addresses.clone();
-                MetadataOutcome::NodeUpdated
-            }
-            None => MetadataOutcome::UnknownNode,
+pub(super) fn set_more_addresses(
+    metadata: &mut MetadataState,
+    node: NodeUuid,
+    addresses: &MoreAddresses,
+) -> MetadataOutcome {
+    match metadata.nodes.get_mut(&node).filter(|record| record.is_member()) {
+        Some(record) => {
+            record.more_addresses = addresses.clone();
+            MetadataOutcome::NodeUpdated
         }
+        None => MetadataOutcome::UnknownNode,
     }
 }
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{GroupKind, GroupRecord, MetadataOutcome, MetadataState, Replica};
+use super::{GroupKind, GroupRecord, MetadataOutcome, MetadataState, Replica, nodes};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{GroupId, NodeAddress, NodeUuid, RackName};
@@ -55,249 +55,255 @@ pub enum PlacementError {
 }
 
 impl MetadataState {
-    pub(super) fn set_node_state(
-        &mut self,
-        node: NodeUuid,
-        node_state: NodeState,
-    ) -> MetadataOutcome {
-        let Some(record) = self.nodes.get(&node).filter(|record| record.is_member()) else {
-            return MetadataOutcome::UnknownNode;
-        };
-        let now = record.node_state;
-        match (now, node_state) {
-            // Only `RemoveNode` sets this state.
-            (_, NodeState::Removed) => return MetadataOutcome::UnknownNode,
-            (NodeState::Removing, NodeState::Drained) => return MetadataOutcome::NodeIsRemoving,
-            (NodeState::Active | NodeState::Drained, NodeState::Removing) => {
-                // Older releases apply this command too, and check only the node's own groups.
-                let checks_all = self.level >= FeatureLevel::REMOVAL_CHECKS_ALL_GROUPS;
-                let is_checked = |group: &GroupRecord| {
-                    checks_all || group.replicas.iter().any(|replica| replica.node == node)
-                };
-                if let Some(group) = self.group_lacking_a_node(node, is_checked) {
-                    return MetadataOutcome::ReplicationNotKept { group };
-                }
-            }
-            (NodeState::Removing, NodeState::Active) => self.cancel_moves_from(node),
-            _ => {}
-        }
-        if let Some(record) = self.nodes.get_mut(&node) {
-            record.node_state = node_state;
-        }
-        MetadataOutcome::NodeStateSet
-    }
-
     /// The largest group that could not keep its replication factor without `node`. Returns the
     /// metadata group if there is no other node at all. A group without a replica on `node` counts
     /// too, because another removal may need `node` as its destination.
     #[must_use]
     pub fn would_lack_a_node(&self, node: NodeUuid) -> Option<GroupId> {
-        self.group_lacking_a_node(node, |_| true)
-    }
-
-    fn group_lacking_a_node(
-        &self,
-        node: NodeUuid,
-        is_checked: impl Fn(&GroupRecord) -> bool,
-    ) -> Option<GroupId> {
-        let others = self.members().filter(|(uuid, record)| {
-            *uuid != node && matches!(record.node_state, NodeState::Active | NodeState::Drained)
-        });
-        let others = others.count();
-        let placed = self.groups.iter().filter(|(id, group)| {
-            **id != GroupId::METADATA && is_checked(group) && group.replicas.len() > others
-        });
-        if others == 0 {
-            return Some(GroupId::METADATA);
-        }
-        placed.max_by_key(|(_, group)| group.replicas.len()).map(|(id, _)| *id)
-    }
-
-    /// Cancels the moves in progress away from `node`: its replicas return, and their replacements
-    /// retire.
-    fn cancel_moves_from(&mut self, node: NodeUuid) {
-        for group in self.groups.values_mut().filter(|group| !group.is_deleted()) {
-            let here = |replica: &Replica| replica.node == node;
-            if group.replicas.iter().any(here) {
-                continue;
-            }
-            let Some(left) = group.retiring.iter().position(here) else { continue };
-            // Ids only grow, so the replica with the highest id is the replacement.
-            let replacement =
-                group.replicas.iter().enumerate().max_by_key(|(_, replica)| replica.id);
-            let Some((index, _)) = replacement else { continue };
-            let back = group.retiring.remove(left);
-            let gone = std::mem::replace(&mut group.replicas[index], back);
-            group.retiring.push(gone);
-        }
-    }
-
-    pub(super) fn place_group(&mut self, placement: &PlaceGroup) -> MetadataOutcome {
-        match self.check_placement(placement) {
-            Err(fault) => return MetadataOutcome::NotPlaced { fault },
-            Ok(true) => return MetadataOutcome::Placed,
-            Ok(false) => {}
-        }
-        let old = self.groups.get(&placement.group).map(|group| group.replicas.clone());
-        let old = old.expect("it was just checked");
-        let new: Vec<Replica> = placement
-            .nodes
-            .iter()
-            .map(|node| {
-                let kept = old.iter().find(|replica| replica.node == *node).copied();
-                kept.unwrap_or_else(|| Replica {
-                    id: self.next_replica(),
-                    node: *node,
-                    voter: true,
-                })
-            })
-            .collect();
-        let group = self.groups.get_mut(&placement.group).expect("it was just there");
-        let leaves = old.into_iter().filter(|replica| !placement.nodes.contains(&replica.node));
-        group.retiring.extend(leaves);
-        group.replicas = new;
-        self.update_replication_factor(placement.group);
-        MetadataOutcome::Placed
-    }
-
-    /// Sets a topic's replication factor to the smallest replica count of its partitions.
-    fn update_replication_factor(&mut self, group: GroupId) {
-        let kind = self.groups.get(&group).map(|group| group.kind);
-        let Some(GroupKind::Partition { topic, .. }) = kind else { return };
-        let mut topics = self.topics.values_mut().chain(self.hidden.values_mut());
-        let Some(record) = topics.find(|record| record.id == topic) else {
-            return;
-        };
-        let all = record.partitions.iter().filter_map(|id| self.groups.get(id));
-        let least = all.map(|group| group.replicas.len()).min();
-        if let Some(least) = least.and_then(|least| u32::try_from(least).ok()) {
-            record.replication_factor = least;
-        }
-    }
-
-    /// Validates a move. Returns `true` if the replicas are already on the requested nodes.
-    fn check_placement(&self, placement: &PlaceGroup) -> Result<bool, PlacementError> {
-        if placement.group == GroupId::METADATA {
-            return Err(PlacementError::Metadata);
-        }
-        let group = self.groups.get(&placement.group).filter(|group| !group.is_deleted());
-        let group = group.ok_or(PlacementError::Changed)?;
-        let now: Vec<NodeUuid> = group.replicas.iter().map(|replica| replica.node).collect();
-        if now == placement.nodes {
-            return Ok(true);
-        }
-        if now != placement.expected {
-            return Err(PlacementError::Changed);
-        }
-        if !group.retiring.is_empty() {
-            return Err(PlacementError::Busy);
-        }
-        let is_leaving = |node: &NodeUuid| {
-            self.nodes.get(node).is_some_and(|record| record.node_state == NodeState::Removing)
-        };
-        if placement.removal_of.is_some_and(|node| !is_leaving(&node)) {
-            return Err(PlacementError::Changed);
-        }
-        let distinct: BTreeSet<&NodeUuid> = placement.nodes.iter().collect();
-        let takes = |node: &NodeUuid| {
-            now.contains(node)
-                || self.nodes.get(node).is_some_and(|record| {
-                    record.is_member() && record.node_state != NodeState::Removing
-                })
-        };
-        if distinct.len() != placement.nodes.len() || !placement.nodes.iter().all(takes) {
-            return Err(PlacementError::Node);
-        }
-        let more = matches!(placement.nodes.len(), 3 | 5) && placement.nodes.len() > now.len();
-        if placement.nodes.len() != now.len() && !more {
-            return Err(PlacementError::Count);
-        }
-        Ok(false)
-    }
-
-    /// The last step of a removal. Rejected while the node holds any replica but the metadata's.
-    pub(super) fn remove_node(&mut self, node: NodeUuid) -> MetadataOutcome {
-        if self.removed.contains(&node) {
-            return MetadataOutcome::NodeRemoved;
-        }
-        let Some(record) = self.nodes.get(&node).filter(|record| record.is_member()) else {
-            return MetadataOutcome::UnknownNode;
-        };
-        if record.node_state != NodeState::Removing {
-            return MetadataOutcome::NodeHoldsReplicas { groups: 0 };
-        }
-        let holds = self.groups.iter().filter(|(id, group)| {
-            let mut all = group.replicas.iter().chain(&group.retiring);
-            **id != GroupId::METADATA && all.any(|replica| replica.node == node)
-        });
-        let holds = u32::try_from(holds.count()).expect("at most GROUPS_MAX groups");
-        if holds > 0 {
-            return MetadataOutcome::NodeHoldsReplicas { groups: holds };
-        }
-        self.leave_metadata(node);
-        if let Some(record) = self.nodes.get_mut(&node) {
-            record.node_state = NodeState::Removed;
-        }
-        if self.removed.len() >= REMOVED_NODES_MAX {
-            self.removed.remove(0);
-        }
-        self.removed.push(node);
-        MetadataOutcome::NodeRemoved
-    }
-
-    /// Removes a node from the metadata group, and promotes a learner if a voter is missing.
-    fn leave_metadata(&mut self, node: NodeUuid) {
-        let leaving: BTreeSet<NodeUuid> = self
-            .nodes
-            .iter()
-            .filter(|(_, record)| record.node_state == NodeState::Removing)
-            .map(|(uuid, _)| *uuid)
-            .collect();
-        let group = self.metadata_group();
-        let Some(index) = group.replicas.iter().position(|replica| replica.node == node) else {
-            return;
-        };
-        let left = group.replicas.remove(index);
-        group.retiring.push(left);
-        let voters = group.replicas.iter().filter(|replica| replica.voter).count();
-        if voters < METADATA_VOTERS_MAX
-            && let Some(learner) = group
-                .replicas
-                .iter_mut()
-                .find(|replica| !replica.voter && !leaving.contains(&replica.node))
-        {
-            learner.voter = true;
-        }
-    }
-
-    pub(super) fn set_rack(&mut self, node: NodeUuid, rack: Option<&RackName>) -> MetadataOutcome {
-        match self.nodes.get_mut(&node).filter(|record| record.is_member()) {
-            Some(record) => {
-                record.rack = rack.cloned();
-                MetadataOutcome::NodeUpdated
-            }
-            None => MetadataOutcome::UnknownNode,
-        }
-    }
-
-    pub(super) fn set_kafka_address(
-        &mut self,
-        node: NodeUuid,
-        address: Option<&NodeAddress>,
-    ) -> MetadataOutcome {
-        match self.nodes.get_mut(&node).filter(|record| record.is_member()) {
-            Some(record) => {
-                record.kafka_address = address.cloned();
-                MetadataOutcome::NodeUpdated
-            }
-            None => MetadataOutcome::UnknownNode,
-        }
+        group_lacking_a_node(self, node, |_| true)
     }
 
     /// The removed nodes, the latest last. A node on this list can't register again.
     #[must_use]
     pub fn removed_nodes(&self) -> &[NodeUuid] {
         &self.removed
+    }
+}
+
+pub(super) fn set_node_state(
+    metadata: &mut MetadataState,
+    node: NodeUuid,
+    node_state: NodeState,
+) -> MetadataOutcome {
+    let Some(record) = metadata.nodes.get(&node).filter(|record| record.is_member()) else {
+        return MetadataOutcome::UnknownNode;
+    };
+    let now = record.node_state;
+    match (now, node_state) {
+        // Only `RemoveNode` sets this state.
+        (_, NodeState::Removed) => return MetadataOutcome::UnknownNode,
+        (NodeState::Removing, NodeState::Drained) => return MetadataOutcome::NodeIsRemoving,
+        (NodeState::Active | NodeState::Drained, NodeState::Removing) => {
+            // Older releases apply this command too, and check only the node's own groups.
+            let checks_all = metadata.level >= FeatureLevel::REMOVAL_CHECKS_ALL_GROUPS;
+            let is_checked = |group: &GroupRecord| {
+                checks_all || group.replicas.iter().any(|replica| replica.node == node)
+            };
+            if let Some(group) = group_lacking_a_node(metadata, node, is_checked) {
+                return MetadataOutcome::ReplicationNotKept { group };
+            }
+        }
+        (NodeState::Removing, NodeState::Active) => cancel_moves_from(metadata, node),
+        _ => {}
+    }
+    if let Some(record) = metadata.nodes.get_mut(&node) {
+        record.node_state = node_state;
+    }
+    MetadataOutcome::NodeStateSet
+}
+
+fn group_lacking_a_node(
+    metadata: &MetadataState,
+    node: NodeUuid,
+    is_checked: impl Fn(&GroupRecord) -> bool,
+) -> Option<GroupId> {
+    let others = metadata.members().filter(|(uuid, record)| {
+        *uuid != node && matches!(record.node_state, NodeState::Active | NodeState::Drained)
+    });
+    let others = others.count();
+    let placed = metadata.groups.iter().filter(|(id, group)| {
+        **id != GroupId::METADATA && is_checked(group) && group.replicas.len() > others
+    });
+    if others == 0 {
+        return Some(GroupId::METADATA);
+    }
+    placed.max_by_key(|(_, group)| group.replicas.len()).map(|(id, _)| *id)
+}
+
+/// Cancels the moves in progress away from `node`: its replicas return, and their replacements
+/// retire.
+fn cancel_moves_from(metadata: &mut MetadataState, node: NodeUuid) {
+    for group in metadata.groups.values_mut().filter(|group| !group.is_deleted()) {
+        let here = |replica: &Replica| replica.node == node;
+        if group.replicas.iter().any(here) {
+            continue;
+        }
+        let Some(left) = group.retiring.iter().position(here) else { continue };
+        // Ids only grow, so the replica with the highest id is the replacement.
+        let replacement = group.replicas.iter().enumerate().max_by_key(|(_, replica)| replica.id);
+        let Some((index, _)) = replacement else { continue };
+        let back = group.retiring.remove(left);
+        let gone = std::mem::replace(&mut group.replicas[index], back);
+        group.retiring.push(gone);
+    }
+}
+
+pub(super) fn place_group(metadata: &mut MetadataState, placement: &PlaceGroup) -> MetadataOutcome {
+    match check_placement(metadata, placement) {
+        Err(fault) => return MetadataOutcome::NotPlaced { fault },
+        Ok(true) => return MetadataOutcome::Placed,
+        Ok(false) => {}
+    }
+    let old = metadata.groups.get(&placement.group).map(|group| group.replicas.clone());
+    let old = old.expect("it was just checked");
+    let new: Vec<Replica> = placement
+        .nodes
+        .iter()
+        .map(|node| {
+            let kept = old.iter().find(|replica| replica.node == *node).copied();
+            kept.unwrap_or_else(|| Replica {
+                id: metadata.next_replica(),
+                node: *node,
+                voter: true,
+            })
+        })
+        .collect();
+    let group = metadata.groups.get_mut(&placement.group).expect("it was just there");
+    let leaves = old.into_iter().filter(|replica| !placement.nodes.contains(&replica.node));
+    group.retiring.extend(leaves);
+    group.replicas = new;
+    update_replication_factor(metadata, placement.group);
+    MetadataOutcome::Placed
+}
+
+/// Sets a topic's replication factor to the smallest replica count of its partitions.
+fn update_replication_factor(metadata: &mut MetadataState, group: GroupId) {
+    let kind = metadata.groups.get(&group).map(|group| group.kind);
+    let Some(GroupKind::Partition { topic, .. }) = kind else { return };
+    let mut topics = metadata.topics.values_mut().chain(metadata.hidden.values_mut());
+    let Some(record) = topics.find(|record| record.id == topic) else {
+        return;
+    };
+    let all = record.partitions.iter().filter_map(|id| metadata.groups.get(id));
+    let least = all.map(|group| group.replicas.len()).min();
+    if let Some(least) = least.and_then(|least| u32::try_from(least).ok()) {
+        record.replication_factor = least;
+    }
+}
+
+/// Validates a move. Returns `true` if the replicas are already on the requested nodes.
+fn check_placement(
+    metadata: &MetadataState,
+    placement: &PlaceGroup,
+) -> Result<bool, PlacementError> {
+    if placement.group == GroupId::METADATA {
+        return Err(PlacementError::Metadata);
+    }
+    let group = metadata.groups.get(&placement.group).filter(|group| !group.is_deleted());
+    let group = group.ok_or(PlacementError::Changed)?;
+    let now: Vec<NodeUuid> = group.replicas.iter().map(|replica| replica.node).collect();
+    if now == placement.nodes {
+        return Ok(true);
+    }
+    if now != placement.expected {
+        return Err(PlacementError::Changed);
+    }
+    if !group.retiring.is_empty() {
+        return Err(PlacementError::Busy);
+    }
+    let is_leaving = |node: &NodeUuid| {
+        metadata.nodes.get(node).is_some_and(|record| record.node_state == NodeState::Removing)
+    };
+    if placement.removal_of.is_some_and(|node| !is_leaving(&node)) {
+        return Err(PlacementError::Changed);
+    }
+    let distinct: BTreeSet<&NodeUuid> = placement.nodes.iter().collect();
+    let takes = |node: &NodeUuid| {
+        now.contains(node)
+            || metadata.nodes.get(node).is_some_and(|record| {
+                record.is_member() && record.node_state != NodeState::Removing
+            })
+    };
+    if distinct.len() != placement.nodes.len() || !placement.nodes.iter().all(takes) {
+        return Err(PlacementError::Node);
+    }
+    let more = matches!(placement.nodes.len(), 3 | 5) && placement.nodes.len() > now.len();
+    if placement.nodes.len() != now.len() && !more {
+        return Err(PlacementError::Count);
+    }
+    Ok(false)
+}
+
+/// The last step of a removal. Rejected while the node holds any replica but the metadata's.
+pub(super) fn remove_node(metadata: &mut MetadataState, node: NodeUuid) -> MetadataOutcome {
+    if metadata.removed.contains(&node) {
+        return MetadataOutcome::NodeRemoved;
+    }
+    let Some(record) = metadata.nodes.get(&node).filter(|record| record.is_member()) else {
+        return MetadataOutcome::UnknownNode;
+    };
+    if record.node_state != NodeState::Removing {
+        return MetadataOutcome::NodeHoldsReplicas { groups: 0 };
+    }
+    let holds = metadata.groups.iter().filter(|(id, group)| {
+        let mut all = group.replicas.iter().chain(&group.retiring);
+        **id != GroupId::METADATA && all.any(|replica| replica.node == node)
+    });
+    let holds = u32::try_from(holds.count()).expect("at most GROUPS_MAX groups");
+    if holds > 0 {
+        return MetadataOutcome::NodeHoldsReplicas { groups: holds };
+    }
+    leave_metadata(metadata, node);
+    if let Some(record) = metadata.nodes.get_mut(&node) {
+        record.node_state = NodeState::Removed;
+    }
+    if metadata.removed.len() >= REMOVED_NODES_MAX {
+        metadata.removed.remove(0);
+    }
+    metadata.removed.push(node);
+    MetadataOutcome::NodeRemoved
+}
+
+/// Removes a node from the metadata group, and promotes a learner if a voter is missing.
+fn leave_metadata(metadata: &mut MetadataState, node: NodeUuid) {
+    let leaving: BTreeSet<NodeUuid> = metadata
+        .nodes
+        .iter()
+        .filter(|(_, record)| record.node_state == NodeState::Removing)
+        .map(|(uuid, _)| *uuid)
+        .collect();
+    let group = nodes::metadata_group(metadata);
+    let Some(index) = group.replicas.iter().position(|replica| replica.node == node) else {
+        return;
+    };
+    let left = group.replicas.remove(index);
+    group.retiring.push(left);
+    let voters = group.replicas.iter().filter(|replica| replica.voter).count();
+    if voters < METADATA_VOTERS_MAX
+        && let Some(learner) = group
+            .replicas
+            .iter_mut()
+            .find(|replica| !replica.voter && !leaving.contains(&replica.node))
+    {
+        learner.voter = true;
+    }
+}
+
+pub(super) fn set_rack(
+    metadata: &mut MetadataState,
+    node: NodeUuid,
+    rack: Option<&RackName>,
+) -> MetadataOutcome {
+    match metadata.nodes.get_mut(&node).filter(|record| record.is_member()) {
+        Some(record) => {
+            record.rack = rack.cloned();
+            MetadataOutcome::NodeUpdated
+        }
+        None => MetadataOutcome::UnknownNode,
+    }
+}
+
+pub(super) fn set_kafka_address(
+    metadata: &mut MetadataState,
+    node: NodeUuid,
+    address: Option<&NodeAddress>,
+) -> MetadataOutcome {
+    match metadata.nodes.get_mut(&node).filter(|record| record.is_member()) {
+        Some(record) => {
+            record.kafka_address = address.cloned();
+            MetadataOutcome::NodeUpdated
+        }
+        None => MetadataOutcome::UnknownNode,
     }
 }
 

@@ -211,48 +211,58 @@ impl MetadataState {
             return refused;
         }
         match command {
-            MetadataCommand::Bootstrap(bootstrap) => self.bootstrap(bootstrap),
+            MetadataCommand::Bootstrap(bootstrap) => nodes::bootstrap(self, bootstrap),
             _ if self.cluster_id.is_none() => MetadataOutcome::NotBootstrapped,
-            MetadataCommand::RegisterNode(register) => self.register_node(register),
-            MetadataCommand::CreateTopic(create) => self.create_topic(create, None),
+            MetadataCommand::RegisterNode(register) => nodes::register_node(self, register),
+            MetadataCommand::CreateTopic(create) => topics::create_topic(self, create, None),
             MetadataCommand::CreateAssignedTopic(create, assignment) => {
-                self.create_topic(create, Some(assignment))
+                topics::create_topic(self, create, Some(assignment))
             }
-            MetadataCommand::ConfigureTopic(configure) => self.configure_topic(configure),
-            MetadataCommand::Configure(configure) => self.configure(configure),
-            MetadataCommand::AlterTopic { name, changes } => self.alter_topic(name, changes),
-            MetadataCommand::AddPartitions(add) => self.add_partitions(add, None),
+            MetadataCommand::ConfigureTopic(configure) => {
+                settings::configure_topic(self, configure)
+            }
+            MetadataCommand::Configure(configure) => settings::configure(self, configure),
+            MetadataCommand::AlterTopic { name, changes } => {
+                topics::alter_topic(self, name, changes)
+            }
+            MetadataCommand::AddPartitions(add) => topics::add_partitions(self, add, None),
             MetadataCommand::AddAssignedPartitions(add, assignment) => {
-                self.add_partitions(add, Some(assignment))
+                topics::add_partitions(self, add, Some(assignment))
             }
             MetadataCommand::ChangeAccess(changes) => self.change_access(changes),
-            MetadataCommand::DeleteTopic { name, id } => self.delete_topic(name, *id),
+            MetadataCommand::DeleteTopic { name, id } => topics::delete_topic(self, name, *id),
             MetadataCommand::AllocateProducerIds { count } => self.allocate_producer_ids(*count),
-            MetadataCommand::ReplicasSettled { group, gone } => self.settle(*group, gone),
+            MetadataCommand::ReplicasSettled { group, gone } => topics::settle(self, *group, gone),
             MetadataCommand::ReplaceReplica { group, lost, node } => {
-                self.replace_replica(*group, *lost, *node)
+                nodes::replace_replica(self, *group, *lost, *node)
             }
             MetadataCommand::SetNodeState { node, node_state } => {
-                self.set_node_state(*node, *node_state)
+                membership::set_node_state(self, *node, *node_state)
             }
-            MetadataCommand::PlaceGroup(placement) => self.place_group(placement),
-            MetadataCommand::RemoveNode { node } => self.remove_node(*node),
-            MetadataCommand::SetRack { node, rack } => self.set_rack(*node, rack.as_ref()),
+            MetadataCommand::PlaceGroup(placement) => membership::place_group(self, placement),
+            MetadataCommand::RemoveNode { node } => membership::remove_node(self, *node),
+            MetadataCommand::SetRack { node, rack } => {
+                membership::set_rack(self, *node, rack.as_ref())
+            }
             MetadataCommand::SetMoreAddresses { node, addresses } => {
-                self.set_more_addresses(*node, addresses)
+                listeners::set_more_addresses(self, *node, addresses)
             }
             MetadataCommand::SetKafkaAddress { node, address } => {
-                self.set_kafka_address(*node, address.as_ref())
+                membership::set_kafka_address(self, *node, address.as_ref())
             }
-            MetadataCommand::Erase(request) => self.erase(request),
-            MetadataCommand::EraseEverywhere(all) => self.erase_everywhere(all),
-            MetadataCommand::Backup(command) => self.change_backup(at.index, command),
-            MetadataCommand::Restore(command) => self.restore(command),
-            MetadataCommand::ReportErasures(report) => self.report_erasures(at.index, report),
-            MetadataCommand::InitSigningKey(key) => self.init_signing_key(*key),
-            MetadataCommand::SkipProducerIds { known_end } => self.skip_producer_ids(*known_end),
-            MetadataCommand::Recover(recover) => self.recover(recover),
-            MetadataCommand::FinalizeLevel { level } => self.finalize_level(*level),
+            MetadataCommand::Erase(request) => erasures::erase(self, request),
+            MetadataCommand::EraseEverywhere(all) => erasures::erase_everywhere(self, all),
+            MetadataCommand::Backup(command) => backup::change_backup(self, at.index, command),
+            MetadataCommand::Restore(command) => restores::restore(self, command),
+            MetadataCommand::ReportErasures(report) => {
+                erasures::report_erasures(self, at.index, report)
+            }
+            MetadataCommand::InitSigningKey(key) => signing_key::init_signing_key(self, *key),
+            MetadataCommand::SkipProducerIds { known_end } => {
+                recovery::skip_producer_ids(self, *known_end)
+            }
+            MetadataCommand::Recover(recover) => recovery::recover(self, recover),
+            MetadataCommand::FinalizeLevel { level } => levels::finalize_level(self, *level),
         }
     }
 

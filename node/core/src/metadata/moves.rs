@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GroupRecord, MetadataState, NodeRecord, NodeState, PlaceGroup};
+use super::{GroupRecord, MetadataState, NodeRecord, NodeState, PlaceGroup, nodes};
 use crate::ids::{GroupId, NodeUuid, RackName};
 
 /// The move of one replica from one node to another.
@@ -24,13 +24,13 @@ impl MetadataState {
     #[must_use]
     pub fn next_moves(&self, limit: usize, serves: impl Fn(NodeUuid) -> bool) -> Vec<Move> {
         let leaving: BTreeSet<NodeUuid> = self.leaving().map(|(uuid, _)| uuid).collect();
-        self.moves_from(&leaving, limit, serves)
+        moves_from(self, &leaving, limit, serves)
     }
 
     /// The moves that removing `node` would need now.
     #[must_use]
     pub fn moves_of_removal(&self, node: NodeUuid, serves: impl Fn(NodeUuid) -> bool) -> Vec<Move> {
-        self.moves_from(&BTreeSet::from([node]), usize::MAX, serves)
+        moves_from(self, &BTreeSet::from([node]), usize::MAX, serves)
     }
 
     /// Members that are being removed.
@@ -47,59 +47,58 @@ impl MetadataState {
         let moving = |group: &&GroupRecord| group.retiring.iter().any(|old| leaves(old.node));
         self.groups.values().filter(moving).count()
     }
+}
 
-    fn moves_from(
-        &self,
-        leaving: &BTreeSet<NodeUuid>,
-        limit: usize,
-        serves: impl Fn(NodeUuid) -> bool,
-    ) -> Vec<Move> {
-        let mut held: BTreeMap<NodeUuid, u32> =
-            self.loads().into_iter().map(|load| (load.node, load.replicas)).collect();
-        let mut moves = Vec::new();
-        for (id, group) in &self.groups {
-            let movable = *id != GroupId::METADATA && group.retiring.is_empty();
-            if !movable || moves.len() >= limit {
-                continue;
-            }
-            let from = group.replicas.iter().find(|replica| leaving.contains(&replica.node));
-            let Some(from) = from.map(|replica| replica.node) else { continue };
-            let may = |node: NodeUuid| !leaving.contains(&node) && serves(node);
-            let Some(to) = self.destination_for(group, from, &held, may) else { continue };
-            *held.entry(to).or_default() += 1;
-            let expected: Vec<NodeUuid> =
-                group.replicas.iter().map(|replica| replica.node).collect();
-            let nodes = moved(&expected, from, to);
-            let placement = PlaceGroup { group: *id, expected, nodes, removal_of: Some(from) };
-            moves.push(Move { placement, from, to });
+fn moves_from(
+    metadata: &MetadataState,
+    leaving: &BTreeSet<NodeUuid>,
+    limit: usize,
+    serves: impl Fn(NodeUuid) -> bool,
+) -> Vec<Move> {
+    let mut held: BTreeMap<NodeUuid, u32> =
+        nodes::loads(metadata).into_iter().map(|load| (load.node, load.replicas)).collect();
+    let mut moves = Vec::new();
+    for (id, group) in &metadata.groups {
+        let movable = *id != GroupId::METADATA && group.retiring.is_empty();
+        if !movable || moves.len() >= limit {
+            continue;
         }
-        moves
+        let from = group.replicas.iter().find(|replica| leaving.contains(&replica.node));
+        let Some(from) = from.map(|replica| replica.node) else { continue };
+        let may = |node: NodeUuid| !leaving.contains(&node) && serves(node);
+        let Some(to) = destination_for(metadata, group, from, &held, may) else { continue };
+        *held.entry(to).or_default() += 1;
+        let expected: Vec<NodeUuid> = group.replicas.iter().map(|replica| replica.node).collect();
+        let nodes = moved(&expected, from, to);
+        let placement = PlaceGroup { group: *id, expected, nodes, removal_of: Some(from) };
+        moves.push(Move { placement, from, to });
     }
+    moves
+}
 
-    /// Chooses a replica's destination: prefers a rack that the group's other replicas are not in,
-    /// then a node that is not drained, then the one with the fewest replicas.
-    fn destination_for(
-        &self,
-        group: &GroupRecord,
-        from: NodeUuid,
-        held: &BTreeMap<NodeUuid, u32>,
-        may: impl Fn(NodeUuid) -> bool,
-    ) -> Option<NodeUuid> {
-        let others = group.replicas.iter().filter(|replica| replica.node != from);
-        let racks: Vec<&RackName> =
-            others.filter_map(|replica| self.nodes.get(&replica.node)?.rack.as_ref()).collect();
-        let free = self.members().filter(|(node, record)| {
-            record.node_state != NodeState::Removing
-                && !group.replicas.iter().any(|replica| replica.node == *node)
-                && may(*node)
-        });
-        let rank = |(node, record): &(NodeUuid, &NodeRecord)| {
-            let shared = racks.iter().filter(|rack| record.rack.as_ref() == Some(**rack)).count();
-            let drained = record.node_state == NodeState::Drained;
-            (shared, drained, held.get(node).copied().unwrap_or(0), record.label)
-        };
-        free.min_by_key(rank).map(|(node, _)| node)
-    }
+/// Chooses a replica's destination: prefers a rack that the group's other replicas are not in,
+/// then a node that is not drained, then the one with the fewest replicas.
+fn destination_for(
+    metadata: &MetadataState,
+    group: &GroupRecord,
+    from: NodeUuid,
+    held: &BTreeMap<NodeUuid, u32>,
+    may: impl Fn(NodeUuid) -> bool,
+) -> Option<NodeUuid> {
+    let others = group.replicas.iter().filter(|replica| replica.node != from);
+    let racks: Vec<&RackName> =
+        others.filter_map(|replica| metadata.nodes.get(&replica.node)?.rack.as_ref()).collect();
+    let free = metadata.members().filter(|(node, record)| {
+        record.node_state != NodeState::Removing
+            && !group.replicas.iter().any(|replica| replica.node == *node)
+            && may(*node)
+    });
+    let rank = |(node, record): &(NodeUuid, &NodeRecord)| {
+        let shared = racks.iter().filter(|rack| record.rack.as_ref() == Some(**rack)).count();
+        let drained = record.node_state == NodeState::Drained;
+        (shared, drained, held.get(node).copied().unwrap_or(0), record.label)
+    };
+    free.min_by_key(rank).map(|(node, _)| node)
 }
 
 /// Replaces `from` by `to`. The new replica has no data yet, so it is not made preferred leader.

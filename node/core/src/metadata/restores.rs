@@ -8,7 +8,10 @@ use bytes::Bytes;
 
 use super::backup::{Source, read_sources, write_sources};
 use super::lineage::{read_ends, write_ends};
-use super::{CreateTopic, Erase, GroupKind, Lineage, MetadataOutcome, MetadataState, TopicRecord};
+use super::{
+    CreateTopic, Erase, GroupKind, Lineage, MetadataOutcome, MetadataState, TopicRecord, backup,
+    erasures, topics,
+};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{ClusterId, GroupId, TopicId, TopicName};
@@ -98,93 +101,101 @@ impl MetadataState {
         matches!(kind, Some(GroupKind::Partition { topic, .. })
             if self.hidden.values().any(|hidden| hidden.id == topic))
     }
+}
 
-    pub(super) fn restore(&mut self, command: &RestoreCommand) -> MetadataOutcome {
-        let runs = |plan: &str| self.restores.running.as_ref().is_some_and(|it| it.plan == plan);
-        match command {
-            RestoreCommand::Begin { restore, .. } if runs(&restore.plan) => {}
-            RestoreCommand::Begin { restore, topics, sources, erasure_id_last } => {
-                if self.restores.running.is_some() || *erasure_id_last != self.erasure_id_last() {
-                    return MetadataOutcome::SettingsStale;
-                }
-                if let Err(refused) = self.create_hidden(topics) {
-                    return refused;
-                }
-                self.add_sources(sources.clone());
-                Arc::make_mut(&mut self.restores).running = Some(restore.clone());
-            }
-            RestoreCommand::Finish { plan, .. } | RestoreCommand::Cancel { plan }
-                if !runs(plan) =>
+pub(super) fn restore(metadata: &mut MetadataState, command: &RestoreCommand) -> MetadataOutcome {
+    let runs = |plan: &str| metadata.restores.running.as_ref().is_some_and(|it| it.plan == plan);
+    match command {
+        RestoreCommand::Begin { restore, .. } if runs(&restore.plan) => {}
+        RestoreCommand::Begin { restore, topics, sources, erasure_id_last } => {
+            if metadata.restores.running.is_some() || *erasure_id_last != metadata.erasure_id_last()
             {
                 return MetadataOutcome::SettingsStale;
             }
-            RestoreCommand::Finish { erasure_id_last, .. }
-                if *erasure_id_last != self.erasure_id_last() =>
-            {
-                return MetadataOutcome::SettingsStale;
+            if let Err(refused) = create_hidden(metadata, topics) {
+                return refused;
             }
-            RestoreCommand::Finish { summary, ends, swept, predecessors, time_ms, .. } => {
-                self.finish_restore(summary, ends, swept, *time_ms);
-                for folder in predecessors {
-                    let source = Arc::make_mut(&mut self.backup).sources.entry(*folder);
-                    source.and_modify(|source| source.is_predecessor = true);
-                }
-            }
-            RestoreCommand::Cancel { .. } => self.cancel_restore(),
+            backup::add_sources(metadata, sources.clone());
+            Arc::make_mut(&mut metadata.restores).running = Some(restore.clone());
         }
-        MetadataOutcome::Configured
-    }
-
-    pub(super) fn cancel_restore(&mut self) {
-        Arc::make_mut(&mut self.restores).running = None;
-        for (name, topic) in std::mem::take(&mut self.hidden) {
-            self.retire_topic(&name, topic);
+        RestoreCommand::Finish { plan, .. } | RestoreCommand::Cancel { plan } if !runs(plan) => {
+            return MetadataOutcome::SettingsStale;
         }
-    }
-
-    /// So that the same request restores it again.
-    pub(super) fn forget_restore_of(&mut self, topic: TopicId) {
-        if self.restores.finished.iter().any(|it| it.topic == Some(topic)) {
-            Arc::make_mut(&mut self.restores).finished.retain(|it| it.topic != Some(topic));
-        }
-    }
-
-    fn create_hidden(&mut self, topics: &[(CreateTopic, Lineage)]) -> Result<(), MetadataOutcome> {
-        let mut next = self.clone();
-        for (create, lineage) in topics {
-            match next.create_topic(create, None) {
-                MetadataOutcome::TopicCreated => {}
-                refused => return Err(refused),
-            }
-            let topic = next.topics.remove(&create.name).expect("it was just created");
-            let lineage = Arc::new(lineage.clone());
-            next.hidden.insert(create.name.clone(), TopicRecord { lineage, ..topic });
-        }
-        *self = next;
-        Ok(())
-    }
-
-    fn finish_restore(&mut self, summary: &Bytes, ends: &[Vec<u64>], swept: &[TopicId], ms: u64) {
-        let restores = Arc::make_mut(&mut self.restores);
-        if let Some(restore) = restores.running.take().filter(|it| !it.plan.is_empty()) {
-            restores.finished.retain(|it| it.topic != restore.topic);
-            restores.finished.push(Restore { summary: summary.clone(), ..restore });
-        }
-        for (number, (name, mut topic)) in std::mem::take(&mut self.hidden).into_iter().enumerate()
+        RestoreCommand::Finish { erasure_id_last, .. }
+            if *erasure_id_last != metadata.erasure_id_last() =>
         {
-            Arc::make_mut(&mut topic.lineage).begin_at(ends.get(number).map_or(&[], Vec::as_slice));
-            let sweep = swept.contains(&topic.id).then(|| Erase {
-                topic: name.clone(),
-                topic_id: topic.id,
-                partitions: u32::try_from(topic.partitions.len()).expect("at most the limit"),
-                key: KeyDigest([0; 16]),
-                requested_ms: ms,
-                within_ms: 0,
-            });
-            self.topics.insert(name, topic);
-            if let Some(sweep) = sweep {
-                self.erase(&sweep);
+            return MetadataOutcome::SettingsStale;
+        }
+        RestoreCommand::Finish { summary, ends, swept, predecessors, time_ms, .. } => {
+            finish_restore(metadata, summary, ends, swept, *time_ms);
+            for folder in predecessors {
+                let source = Arc::make_mut(&mut metadata.backup).sources.entry(*folder);
+                source.and_modify(|source| source.is_predecessor = true);
             }
+        }
+        RestoreCommand::Cancel { .. } => cancel_restore(metadata),
+    }
+    MetadataOutcome::Configured
+}
+
+pub(super) fn cancel_restore(metadata: &mut MetadataState) {
+    Arc::make_mut(&mut metadata.restores).running = None;
+    for (name, topic) in std::mem::take(&mut metadata.hidden) {
+        topics::retire_topic(metadata, &name, topic);
+    }
+}
+
+/// So that the same request restores it again.
+pub(super) fn forget_restore_of(metadata: &mut MetadataState, topic: TopicId) {
+    if metadata.restores.finished.iter().any(|it| it.topic == Some(topic)) {
+        Arc::make_mut(&mut metadata.restores).finished.retain(|it| it.topic != Some(topic));
+    }
+}
+
+fn create_hidden(
+    metadata: &mut MetadataState,
+    topics: &[(CreateTopic, Lineage)],
+) -> Result<(), MetadataOutcome> {
+    let mut next = metadata.clone();
+    for (create, lineage) in topics {
+        match topics::create_topic(&mut next, create, None) {
+            MetadataOutcome::TopicCreated => {}
+            refused => return Err(refused),
+        }
+        let topic = next.topics.remove(&create.name).expect("it was just created");
+        let lineage = Arc::new(lineage.clone());
+        next.hidden.insert(create.name.clone(), TopicRecord { lineage, ..topic });
+    }
+    *metadata = next;
+    Ok(())
+}
+
+fn finish_restore(
+    metadata: &mut MetadataState,
+    summary: &Bytes,
+    ends: &[Vec<u64>],
+    swept: &[TopicId],
+    ms: u64,
+) {
+    let restores = Arc::make_mut(&mut metadata.restores);
+    if let Some(restore) = restores.running.take().filter(|it| !it.plan.is_empty()) {
+        restores.finished.retain(|it| it.topic != restore.topic);
+        restores.finished.push(Restore { summary: summary.clone(), ..restore });
+    }
+    for (number, (name, mut topic)) in std::mem::take(&mut metadata.hidden).into_iter().enumerate()
+    {
+        Arc::make_mut(&mut topic.lineage).begin_at(ends.get(number).map_or(&[], Vec::as_slice));
+        let sweep = swept.contains(&topic.id).then(|| Erase {
+            topic: name.clone(),
+            topic_id: topic.id,
+            partitions: u32::try_from(topic.partitions.len()).expect("at most the limit"),
+            key: KeyDigest([0; 16]),
+            requested_ms: ms,
+            within_ms: 0,
+        });
+        metadata.topics.insert(name, topic);
+        if let Some(sweep) = sweep {
+            erasures::erase(metadata, &sweep);
         }
     }
 }

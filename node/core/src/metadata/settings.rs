@@ -1,7 +1,7 @@
 //! Applies the commands that replace settings. Each is a compare-and-set against the settings that
 //! its proposer read, so that a concurrent change is never lost.
 
-use super::{Configure, ConfigureTopic, MetadataOutcome, MetadataState};
+use super::{Configure, ConfigureTopic, MetadataOutcome, MetadataState, backup};
 use crate::limits::{SETTINGS_BYTES_MAX, SETTINGS_SCOPES_MAX};
 use crate::settings::{Overrides, Settings};
 
@@ -31,7 +31,7 @@ impl MetadataState {
             return Err(MetadataOutcome::SettingsStale);
         }
         current.check_change(&configure.config).map_err(|_| MetadataOutcome::SettingFixed)?;
-        self.check_settings_limit(&current.overrides, &configure.config.overrides)
+        check_settings_limit(self, &current.overrides, &configure.config.overrides)
     }
 
     /// Validates new settings for a scope.
@@ -48,38 +48,41 @@ impl MetadataState {
         if is_new && self.settings.scopes().count() >= SETTINGS_SCOPES_MAX {
             return Err(MetadataOutcome::SettingsFull);
         }
-        self.check_settings_limit(&current, &configure.overrides)
+        check_settings_limit(self, &current, &configure.overrides)
     }
+}
 
-    pub(super) fn configure_topic(&mut self, configure: &ConfigureTopic) -> MetadataOutcome {
-        if let Err(refused) = self.may_configure_topic(configure) {
-            return refused;
-        }
-        let topic = self.topics.get_mut(&configure.name).expect("it was just there");
-        topic.config = configure.config.clone();
-        MetadataOutcome::Configured
+pub(super) fn configure_topic(
+    metadata: &mut MetadataState,
+    configure: &ConfigureTopic,
+) -> MetadataOutcome {
+    if let Err(refused) = metadata.may_configure_topic(configure) {
+        return refused;
     }
+    let topic = metadata.topics.get_mut(&configure.name).expect("it was just there");
+    topic.config = configure.config.clone();
+    MetadataOutcome::Configured
+}
 
-    pub(super) fn configure(&mut self, configure: &Configure) -> MetadataOutcome {
-        if let Err(refused) = self.may_configure(configure) {
-            return refused;
-        }
-        let store = self.settings.object_store().map(str::to_owned);
-        self.settings.set(&configure.scope, configure.overrides.clone());
-        self.note_store_change(store.as_deref());
-        MetadataOutcome::Configured
+pub(super) fn configure(metadata: &mut MetadataState, configure: &Configure) -> MetadataOutcome {
+    if let Err(refused) = metadata.may_configure(configure) {
+        return refused;
     }
+    let store = metadata.settings.object_store().map(str::to_owned);
+    metadata.settings.set(&configure.scope, configure.overrides.clone());
+    backup::note_store_change(metadata, store.as_deref());
+    MetadataOutcome::Configured
+}
 
-    /// Checks that replacing `old` by `new` stays within the size limit of all settings.
-    pub(super) fn check_settings_limit(
-        &self,
-        old: &Overrides,
-        new: &Overrides,
-    ) -> Result<(), MetadataOutcome> {
-        let more = new.bytes().saturating_sub(old.bytes());
-        if more > 0 && self.settings_bytes() + more > SETTINGS_BYTES_MAX {
-            return Err(MetadataOutcome::SettingsFull);
-        }
-        Ok(())
+/// Checks that replacing `old` by `new` stays within the size limit of all settings.
+pub(super) fn check_settings_limit(
+    metadata: &MetadataState,
+    old: &Overrides,
+    new: &Overrides,
+) -> Result<(), MetadataOutcome> {
+    let more = new.bytes().saturating_sub(old.bytes());
+    if more > 0 && metadata.settings_bytes() + more > SETTINGS_BYTES_MAX {
+        return Err(MetadataOutcome::SettingsFull);
     }
+    Ok(())
 }

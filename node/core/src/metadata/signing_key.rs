@@ -14,11 +14,11 @@ impl MetadataState {
     pub fn signing_key(&self) -> Option<SigningKey> {
         self.signing_key
     }
+}
 
-    pub(super) fn init_signing_key(&mut self, key: SigningKey) -> MetadataOutcome {
-        self.signing_key.get_or_insert(key);
-        MetadataOutcome::Configured
-    }
+pub(super) fn init_signing_key(metadata: &mut MetadataState, key: SigningKey) -> MetadataOutcome {
+    metadata.signing_key.get_or_insert(key);
+    MetadataOutcome::Configured
 }
 
 impl fmt::Debug for SigningKey {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::topic_commands::partitions_max;
 use super::{
     BackupRecord, GroupKind, GroupRecord, Lineage, MetadataState, MoreAddresses, NodeRecord,
-    NodeState, Replica, Restores, SigningKey, TopicRecord,
+    NodeState, Replica, Restores, SigningKey, TopicRecord, erasures,
 };
 use crate::access::AccessChanges;
 use crate::codec::{DecodeError, Reader, Writer};
@@ -61,67 +61,7 @@ impl MetadataState {
         if !self.hidden.is_empty() {
             all.to_mut().topics.extend(self.hidden.clone());
         }
-        all.encode()
-    }
-
-    /// `topics` must have the hidden ones too.
-    fn encode(&self) -> Bytes {
-        let mut writer = Writer::default();
-        // Write the format of the finalized level, so that older builds can read it. Nothing is
-        // lost: commands that set newer fields are not admitted at that level.
-        let version = match self.level {
-            FeatureLevel::FIRST => VERSION_FIRST,
-            level if level < FeatureLevel::KAFKA => VERSION_LEVELS,
-            FeatureLevel::KAFKA => VERSION_KAFKA,
-            FeatureLevel::EVENTS => VERSION_EVENTS,
-            _ => VERSION_SECTIONS,
-        };
-        writer.u8(version);
-        if version >= VERSION_LEVELS {
-            self.level.write(&mut writer);
-        }
-        RaftPosition::write_option(self.applied, &mut writer);
-        Membership::write_option(self.membership.as_ref(), &mut writer);
-        writer.option(self.cluster_id, |writer, id| id.write(writer));
-        writer.u32(self.coordinators);
-        self.group_next.write(&mut writer);
-        self.replica_next.write(&mut writer);
-        writer.u64(self.producer_next);
-        writer.count(self.nodes.len());
-        for (uuid, node) in &self.nodes {
-            uuid.write(&mut writer);
-            node.write(&mut writer);
-        }
-        writer.count(self.topics.len());
-        for (name, topic) in &self.topics {
-            name.write(&mut writer);
-            topic.write(&mut writer);
-        }
-        writer.count(self.groups.len());
-        for (id, group) in &self.groups {
-            id.write(&mut writer);
-            group.write(&mut writer);
-        }
-        if version >= VERSION_LEVELS {
-            self.write_membership(&mut writer);
-        }
-        if version >= VERSION_KAFKA {
-            for node in self.nodes.values() {
-                let address = node.kafka_address.as_ref();
-                writer.option(address, |writer, address| address.write(writer));
-            }
-            for topic in self.topics.values() {
-                topic.config.write_cleanup(&mut writer);
-            }
-        }
-        if version >= VERSION_EVENTS {
-            self.topics.values().for_each(|topic| topic.config.write_events(&mut writer));
-            self.access.as_changes().write(&mut writer);
-        }
-        if version >= VERSION_SECTIONS {
-            self.write_sections(&mut writer);
-        }
-        writer.finish_with_checksum()
+        encode(&all)
     }
 
     /// Reads what [`MetadataState::encode_snapshot`] wrote.
@@ -150,7 +90,7 @@ impl MetadataState {
         state.topics = read_map(&mut reader, GROUPS_MAX, TopicName::read, TopicRecord::read)?;
         state.groups = read_map(&mut reader, GROUPS_MAX, GroupId::read, GroupRecord::read)?;
         if version >= VERSION_LEVELS {
-            state.read_membership(&mut reader)?;
+            read_membership(&mut state, &mut reader)?;
         }
         if version >= VERSION_KAFKA {
             for node in state.nodes.values_mut() {
@@ -170,9 +110,9 @@ impl MetadataState {
                 access.map_err(|_| reader.invalid("tables of access that can't be"))?.into();
         }
         if version >= VERSION_SECTIONS {
-            state.read_sections(&mut reader)?;
+            read_sections(&mut state, &mut reader)?;
         }
-        state.check(&reader)?;
+        check(&state, &reader)?;
         reader.finish()?;
         Ok(state)
     }
@@ -190,148 +130,208 @@ impl MetadataState {
         }
         state.encode_snapshot()
     }
+}
 
-    /// Writes the non-empty sections, ascending by tag. A new section therefore does not change the
-    /// encoding of states that don't use it.
-    fn write_sections(&self, writer: &mut Writer) {
-        if self.topics.values().any(|topic| topic.config.known_since() >= FeatureLevel::SETTINGS) {
-            writer.u8(SECTION_TOPIC_OVERRIDES);
-            self.topics.values().for_each(|topic| topic.config.write_overrides(writer));
-        }
-        if self.settings != Settings::default() {
-            writer.u8(SECTION_SETTINGS);
-            self.settings.write(writer);
-        }
-        if self.nodes.values().any(|node| node.more_addresses != MoreAddresses::default()) {
-            writer.u8(SECTION_MORE_ADDRESSES);
-            self.nodes.values().for_each(|node| node.more_addresses.write(writer));
-        }
-        if !self.erasures.is_empty() {
-            writer.u8(SECTION_ERASURES);
-            self.write_erasures(writer);
-        }
-        if let Some(key) = self.signing_key {
-            writer.u8(SECTION_SIGNING_KEY);
-            writer.raw(&key.0);
-        }
-        if *self.backup != BackupRecord::default() {
-            writer.u8(SECTION_BACKUP);
-            self.backup.write(writer);
-        }
-        let has_lineage = self.topics.values().any(|topic| !topic.lineage.ancestors.is_empty());
-        if has_lineage || *self.restores != Restores::default() {
-            writer.u8(SECTION_RESTORES);
-            self.restores.write(writer);
-            for (name, topic) in &self.topics {
-                topic.lineage.write(writer);
-                writer.bool(self.hidden.contains_key(name));
-            }
-        }
-        writer.u8(SECTION_END);
+/// `topics` must have the hidden ones too.
+fn encode(metadata: &MetadataState) -> Bytes {
+    let mut writer = Writer::default();
+    // Write the format of the finalized level, so that older builds can read it. Nothing is
+    // lost: commands that set newer fields are not admitted at that level.
+    let version = match metadata.level {
+        FeatureLevel::FIRST => VERSION_FIRST,
+        level if level < FeatureLevel::KAFKA => VERSION_LEVELS,
+        FeatureLevel::KAFKA => VERSION_KAFKA,
+        FeatureLevel::EVENTS => VERSION_EVENTS,
+        _ => VERSION_SECTIONS,
+    };
+    writer.u8(version);
+    if version >= VERSION_LEVELS {
+        metadata.level.write(&mut writer);
     }
-
-    fn read_sections(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
-        let mut previous = SECTION_END;
-        loop {
-            let tag = reader.u8()?;
-            match tag {
-                SECTION_END => return Ok(()),
-                _ if tag <= previous => return Err(reader.invalid("sections are not ascending")),
-                SECTION_TOPIC_OVERRIDES => {
-                    for topic in self.topics.values_mut() {
-                        topic.config.read_overrides(reader)?;
-                    }
-                }
-                SECTION_SETTINGS => self.settings = Settings::read(reader)?,
-                SECTION_MORE_ADDRESSES => {
-                    for node in self.nodes.values_mut() {
-                        node.more_addresses = MoreAddresses::read(reader)?;
-                    }
-                }
-                SECTION_ERASURES => self.read_erasures(reader)?,
-                SECTION_SIGNING_KEY => self.signing_key = Some(SigningKey(reader.array()?)),
-                SECTION_BACKUP => self.backup = BackupRecord::read(reader)?.into(),
-                SECTION_RESTORES => {
-                    self.restores = Restores::read(reader)?.into();
-                    for (name, mut topic) in std::mem::take(&mut self.topics) {
-                        topic.lineage = Lineage::read(reader)?.into();
-                        let topics =
-                            if reader.bool()? { &mut self.hidden } else { &mut self.topics };
-                        topics.insert(name, topic);
-                    }
-                }
-                _ => return Err(reader.unknown_kind(tag)),
-            }
-            previous = tag;
+    RaftPosition::write_option(metadata.applied, &mut writer);
+    Membership::write_option(metadata.membership.as_ref(), &mut writer);
+    writer.option(metadata.cluster_id, |writer, id| id.write(writer));
+    writer.u32(metadata.coordinators);
+    metadata.group_next.write(&mut writer);
+    metadata.replica_next.write(&mut writer);
+    writer.u64(metadata.producer_next);
+    writer.count(metadata.nodes.len());
+    for (uuid, node) in &metadata.nodes {
+        uuid.write(&mut writer);
+        node.write(&mut writer);
+    }
+    writer.count(metadata.topics.len());
+    for (name, topic) in &metadata.topics {
+        name.write(&mut writer);
+        topic.write(&mut writer);
+    }
+    writer.count(metadata.groups.len());
+    for (id, group) in &metadata.groups {
+        id.write(&mut writer);
+        group.write(&mut writer);
+    }
+    if version >= VERSION_LEVELS {
+        write_membership(metadata, &mut writer);
+    }
+    if version >= VERSION_KAFKA {
+        for node in metadata.nodes.values() {
+            let address = node.kafka_address.as_ref();
+            writer.option(address, |writer, address| address.write(writer));
+        }
+        for topic in metadata.topics.values() {
+            topic.config.write_cleanup(&mut writer);
         }
     }
+    if version >= VERSION_EVENTS {
+        metadata.topics.values().for_each(|topic| topic.config.write_events(&mut writer));
+        metadata.access.as_changes().write(&mut writer);
+    }
+    if version >= VERSION_SECTIONS {
+        write_sections(metadata, &mut writer);
+    }
+    writer.finish_with_checksum()
+}
 
-    fn write_membership(&self, writer: &mut Writer) {
-        for node in self.nodes.values() {
-            node.node_state.write(writer);
-            writer.option(node.rack.as_ref(), |writer, rack| rack.write(writer));
-        }
-        writer.list(&self.removed, REMOVED_NODES_MAX, |writer, node| node.write(writer));
-        for group in self.groups.values().filter(|group| group.is_deleted()) {
-            writer.option(group.topic_was.as_ref(), |writer, topic| topic.write(writer));
-        }
-        for topic in self.topics.values() {
-            topic.config.write_keys(writer);
+/// Writes the non-empty sections, ascending by tag. A new section therefore does not change the
+/// encoding of states that don't use it.
+fn write_sections(metadata: &MetadataState, writer: &mut Writer) {
+    if metadata.topics.values().any(|topic| topic.config.known_since() >= FeatureLevel::SETTINGS) {
+        writer.u8(SECTION_TOPIC_OVERRIDES);
+        metadata.topics.values().for_each(|topic| topic.config.write_overrides(writer));
+    }
+    if metadata.settings != Settings::default() {
+        writer.u8(SECTION_SETTINGS);
+        metadata.settings.write(writer);
+    }
+    if metadata.nodes.values().any(|node| node.more_addresses != MoreAddresses::default()) {
+        writer.u8(SECTION_MORE_ADDRESSES);
+        metadata.nodes.values().for_each(|node| node.more_addresses.write(writer));
+    }
+    if !metadata.erasures.is_empty() {
+        writer.u8(SECTION_ERASURES);
+        erasures::write_erasures(metadata, writer);
+    }
+    if let Some(key) = metadata.signing_key {
+        writer.u8(SECTION_SIGNING_KEY);
+        writer.raw(&key.0);
+    }
+    if *metadata.backup != BackupRecord::default() {
+        writer.u8(SECTION_BACKUP);
+        metadata.backup.write(writer);
+    }
+    let has_lineage = metadata.topics.values().any(|topic| !topic.lineage.ancestors.is_empty());
+    if has_lineage || *metadata.restores != Restores::default() {
+        writer.u8(SECTION_RESTORES);
+        metadata.restores.write(writer);
+        for (name, topic) in &metadata.topics {
+            topic.lineage.write(writer);
+            writer.bool(metadata.hidden.contains_key(name));
         }
     }
+    writer.u8(SECTION_END);
+}
 
-    fn read_membership(&mut self, reader: &mut Reader) -> Result<(), DecodeError> {
-        for node in self.nodes.values_mut() {
-            node.node_state = NodeState::read(reader)?;
-            node.rack = reader.option(RackName::read)?;
-        }
-        self.removed = reader.list(REMOVED_NODES_MAX, 16, NodeUuid::read)?;
-        for group in self.groups.values_mut().filter(|group| group.is_deleted()) {
-            group.topic_was = reader.option(TopicName::read)?;
-        }
-        for topic in self.topics.values_mut() {
-            topic.config.read_keys(reader)?;
-        }
-        Ok(())
-    }
-
-    /// Validates the invariants that apply relies on.
-    fn check(&self, reader: &Reader) -> Result<(), DecodeError> {
-        if self.cluster_id.is_none() && self.level > FeatureLevel::FIRST {
-            return Err(reader.invalid("a feature level without a cluster"));
-        }
-        if self.replica_next.0 > OFFSET_MAX || self.producer_next > OFFSET_MAX {
-            return Err(reader.invalid("a counter is out of range"));
-        }
-        if self.cluster_id.is_some() != self.groups.contains_key(&GroupId::METADATA) {
-            return Err(reader.invalid("a cluster without metadata group, or the reverse"));
-        }
-        let mut partitions = self.all_topics().flat_map(|(_, topic)| &topic.partitions);
-        if !partitions.all(|partition| self.groups.contains_key(partition)) {
-            return Err(reader.invalid("a topic's partition is missing"));
-        }
-        if self.groups.keys().next_back().is_some_and(|last| *last >= self.group_next) {
-            return Err(reader.invalid("a group was never given out"));
-        }
-        let metadata = self.groups.get(&GroupId::METADATA);
-        let on_metadata: BTreeSet<NodeUuid> =
-            metadata.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
-        if !self.members().all(|(member, _)| on_metadata.contains(&member)) {
-            return Err(reader.invalid("a member has no replica of the metadata group"));
-        }
-        let mut ids = BTreeSet::new();
-        for group in self.groups.values() {
-            for replica in group.replicas.iter().chain(&group.retiring) {
-                if replica.id >= self.replica_next || !ids.insert(replica.id) {
-                    return Err(reader.invalid("a replica id was never given out, or twice"));
-                }
-                if !self.nodes.contains_key(&replica.node) {
-                    return Err(reader.invalid("a replica is on no node"));
+fn read_sections(metadata: &mut MetadataState, reader: &mut Reader) -> Result<(), DecodeError> {
+    let mut previous = SECTION_END;
+    loop {
+        let tag = reader.u8()?;
+        match tag {
+            SECTION_END => return Ok(()),
+            _ if tag <= previous => return Err(reader.invalid("sections are not ascending")),
+            SECTION_TOPIC_OVERRIDES => {
+                for topic in metadata.topics.values_mut() {
+                    topic.config.read_overrides(reader)?;
                 }
             }
+            SECTION_SETTINGS => metadata.settings = Settings::read(reader)?,
+            SECTION_MORE_ADDRESSES => {
+                for node in metadata.nodes.values_mut() {
+                    node.more_addresses = MoreAddresses::read(reader)?;
+                }
+            }
+            SECTION_ERASURES => erasures::read_erasures(metadata, reader)?,
+            SECTION_SIGNING_KEY => metadata.signing_key = Some(SigningKey(reader.array()?)),
+            SECTION_BACKUP => metadata.backup = BackupRecord::read(reader)?.into(),
+            SECTION_RESTORES => {
+                metadata.restores = Restores::read(reader)?.into();
+                for (name, mut topic) in std::mem::take(&mut metadata.topics) {
+                    topic.lineage = Lineage::read(reader)?.into();
+                    let topics =
+                        if reader.bool()? { &mut metadata.hidden } else { &mut metadata.topics };
+                    topics.insert(name, topic);
+                }
+            }
+            _ => return Err(reader.unknown_kind(tag)),
         }
-        Ok(())
+        previous = tag;
     }
+}
+
+fn write_membership(metadata: &MetadataState, writer: &mut Writer) {
+    for node in metadata.nodes.values() {
+        node.node_state.write(writer);
+        writer.option(node.rack.as_ref(), |writer, rack| rack.write(writer));
+    }
+    writer.list(&metadata.removed, REMOVED_NODES_MAX, |writer, node| node.write(writer));
+    for group in metadata.groups.values().filter(|group| group.is_deleted()) {
+        writer.option(group.topic_was.as_ref(), |writer, topic| topic.write(writer));
+    }
+    for topic in metadata.topics.values() {
+        topic.config.write_keys(writer);
+    }
+}
+
+fn read_membership(metadata: &mut MetadataState, reader: &mut Reader) -> Result<(), DecodeError> {
+    for node in metadata.nodes.values_mut() {
+        node.node_state = NodeState::read(reader)?;
+        node.rack = reader.option(RackName::read)?;
+    }
+    metadata.removed = reader.list(REMOVED_NODES_MAX, 16, NodeUuid::read)?;
+    for group in metadata.groups.values_mut().filter(|group| group.is_deleted()) {
+        group.topic_was = reader.option(TopicName::read)?;
+    }
+    for topic in metadata.topics.values_mut() {
+        topic.config.read_keys(reader)?;
+    }
+    Ok(())
+}
+
+/// Validates the invariants that apply relies on.
+fn check(metadata: &MetadataState, reader: &Reader) -> Result<(), DecodeError> {
+    if metadata.cluster_id.is_none() && metadata.level > FeatureLevel::FIRST {
+        return Err(reader.invalid("a feature level without a cluster"));
+    }
+    if metadata.replica_next.0 > OFFSET_MAX || metadata.producer_next > OFFSET_MAX {
+        return Err(reader.invalid("a counter is out of range"));
+    }
+    if metadata.cluster_id.is_some() != metadata.groups.contains_key(&GroupId::METADATA) {
+        return Err(reader.invalid("a cluster without metadata group, or the reverse"));
+    }
+    let mut partitions = metadata.all_topics().flat_map(|(_, topic)| &topic.partitions);
+    if !partitions.all(|partition| metadata.groups.contains_key(partition)) {
+        return Err(reader.invalid("a topic's partition is missing"));
+    }
+    if metadata.groups.keys().next_back().is_some_and(|last| *last >= metadata.group_next) {
+        return Err(reader.invalid("a group was never given out"));
+    }
+    let group = metadata.groups.get(&GroupId::METADATA);
+    let on_metadata: BTreeSet<NodeUuid> =
+        group.iter().flat_map(|group| &group.replicas).map(|replica| replica.node).collect();
+    if !metadata.members().all(|(member, _)| on_metadata.contains(&member)) {
+        return Err(reader.invalid("a member has no replica of the metadata group"));
+    }
+    let mut ids = BTreeSet::new();
+    for group in metadata.groups.values() {
+        for replica in group.replicas.iter().chain(&group.retiring) {
+            if replica.id >= metadata.replica_next || !ids.insert(replica.id) {
+                return Err(reader.invalid("a replica id was never given out, or twice"));
+            }
+            if !metadata.nodes.contains_key(&replica.node) {
+                return Err(reader.invalid("a replica is on no node"));
+            }
+        }
+    }
+    Ok(())
 }
 
 fn read_map<K: Ord, V>(
@@ -460,7 +460,10 @@ mod tests {
         };
         let cluster_id = ClusterId(Uuid::from_u128(7));
         let mut valid = MetadataState::default();
-        valid.bootstrap(&Bootstrap { cluster_id, members: vec![node], coordinators: 1 });
+        super::super::nodes::bootstrap(
+            &mut valid,
+            &Bootstrap { cluster_id, members: vec![node], coordinators: 1 },
+        );
         let decodes = |change: fn(&mut MetadataState)| {
             let mut state = valid.clone();
             change(&mut state);

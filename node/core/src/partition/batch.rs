@@ -7,7 +7,7 @@ use super::ids::{IdRow, IdWindow, Repeats};
 use super::producers::Verdict;
 use super::{
     Aborted, AppendBatch, BackPointer, BatchKeys, BatchOutcome, IdGenerations, IntentChange,
-    KeyHash, KeyTable, Loaded, PartitionState, to_u32,
+    KeyHash, KeyTable, Loaded, PartitionState, to_u32, transactions,
 };
 use crate::ids::ProducerId;
 use crate::time::EntryTime;
@@ -39,185 +39,179 @@ impl EntryChanges {
     }
 }
 
-impl PartitionState {
-    pub(super) fn apply_batch(
-        &mut self,
-        batch: &AppendBatch,
-        time: EntryTime,
-        changes: &mut EntryChanges,
-    ) -> BatchOutcome {
-        if let Some(step) = &batch.step {
-            return self.apply_step(step, batch, changes);
+pub(super) fn apply_batch(
+    state: &mut PartitionState,
+    batch: &AppendBatch,
+    time: EntryTime,
+    changes: &mut EntryChanges,
+) -> BatchOutcome {
+    if let Some(step) = &batch.step {
+        return transactions::apply_step(state, step, batch, changes);
+    }
+    let Some(facts) = batch_facts(&batch.bytes, batch.any_sequence) else {
+        return BatchOutcome::Malformed;
+    };
+    let open = &state.transactions.open;
+    if open.blocker_of(batch).is_some()
+        || facts.identity.is_some_and(|identity| open.of(identity.producer).is_some())
+    {
+        return BatchOutcome::Locked;
+    }
+    #[cfg(quipu_zoo)]
+    let facts = state.overlooking_recent_retries(facts);
+    let Some(repeats) = repeats_of(state, batch, facts, time, &changes.loaded) else {
+        return BatchOutcome::Malformed;
+    };
+    if let Some(outcome) = rejection(state, batch, facts, &repeats, &changes.loaded) {
+        return outcome;
+    }
+    let base_offset = state.next_offset;
+    record_sequence(state, batch, facts, changes);
+    if !repeats.are_all() {
+        if let Some(keys) = batch.keys.as_ref().filter(|_| !is_key_index_behind(state)) {
+            count_keys(state, base_offset, repeats.new_of(&keys.records), changes);
         }
-        let Some(facts) = batch_facts(&batch.bytes, batch.any_sequence) else {
-            return BatchOutcome::Malformed;
-        };
-        let open = &self.transactions.open;
-        if open.blocker_of(batch).is_some()
-            || facts.identity.is_some_and(|identity| open.of(identity.producer).is_some())
+        if let Some(ids) = &batch.ids {
+            let row = IdRow::of_new(ids, &repeats, base_offset, time);
+            match &mut state.ids {
+                Some(window) => window.record(row.clone(), ids.window_ms),
+                None => changes.loaded.ids.extend(row.seen()),
+            }
+            changes.id_rows.push(row);
+        }
+        take_offsets(state, batch, facts, &repeats);
+    }
+    BatchOutcome::accepted(base_offset, repeats)
+}
+
+pub(super) fn record_sequence(
+    state: &mut PartitionState,
+    batch: &AppendBatch,
+    facts: BatchFacts,
+    changes: &mut EntryChanges,
+) {
+    if let Some(identity) = facts.identity {
+        // With deduplication, records may be skipped, so sequences and offsets don't advance
+        // together. A retry then gets its offsets from the ids, and the producer table only
+        // counts records.
+        let counted = batch.ids.as_ref().map(|_| state.producers.end_of(identity.producer));
+        state.producers.record(identity, counted.unwrap_or(state.next_offset), state.time_last);
+        changes.producers.insert(identity.producer);
+    }
+}
+
+pub(super) fn take_offsets(
+    state: &mut PartitionState,
+    batch: &AppendBatch,
+    facts: BatchFacts,
+    repeats: &Repeats,
+) {
+    state.chain_hash = state.chain_hash.after(state.next_offset, &batch.bytes);
+    state.next_offset += u64::from(facts.record_count - to_u32(repeats.indexes.len()));
+    state.timestamp_max = state.timestamp_max.max(facts.timestamp_max);
+}
+
+/// Finds the records with duplicate event ids. `None` if the ids don't match the batch, or are
+/// missing in a partition that needs them.
+pub(super) fn repeats_of(
+    state: &mut PartitionState,
+    batch: &AppendBatch,
+    facts: BatchFacts,
+    time: EntryTime,
+    loaded: &Loaded,
+) -> Option<Repeats> {
+    let Some(ids) = &batch.ids else { return (!has_unique_ids(state)).then(Repeats::default) };
+    if u32::try_from(ids.records.len()) != Ok(facts.record_count) {
+        return None;
+    }
+    let end = state.next_offset;
+    if let Some(disk) = &mut state.disk {
+        let generations = disk.ids.get_or_insert(IdGenerations::starting_at(end, time));
+        generations.forget(time, ids.window_ms, end);
+        let seen = |id| loaded.ids.get(&id).filter(|seen| generations.remembers(**seen));
+        return Some(Repeats::find(ids, end, |id| seen(id).map(|seen| seen.offset)));
+    }
+    let window = state.ids.get_or_insert_with(|| IdWindow::starting_at(state.next_offset));
+    assert_eq!(window.end(), state.next_offset, "the ids were not restored");
+    window.forget(time, ids.window_ms);
+    Some(Repeats::find(ids, end, |id| window.offset_of(id)))
+}
+
+pub(super) fn has_unique_ids(state: &PartitionState) -> bool {
+    state.ids.is_some() || state.disk.is_some_and(|disk| disk.ids.is_some())
+}
+
+/// Whether earlier records are not counted yet, so that no key's version is known.
+pub(super) fn is_key_index_behind(state: &PartitionState) -> bool {
+    state.disk.is_some_and(|disk| disk.keys_end < state.next_offset)
+}
+
+/// The outcome of a batch that must not be appended; `None` if the batch is accepted.
+pub(super) fn rejection(
+    state: &PartitionState,
+    batch: &AppendBatch,
+    facts: BatchFacts,
+    repeats: &Repeats,
+    loaded: &Loaded,
+) -> Option<BatchOutcome> {
+    let end_offset = state.next_offset;
+    // BEFORE the conditions: a retry of a successful conditional append must succeed too.
+    Some(match facts.identity.map_or(Verdict::New, |identity| state.producers.check(identity)) {
+        Verdict::Duplicate { .. } if repeats.are_all() => BatchOutcome::Repeated(repeats.clone()),
+        Verdict::Duplicate { base_offset } => {
+            BatchOutcome::Duplicate { base_offset: base_offset.filter(|_| batch.ids.is_none()) }
+        }
+        Verdict::Fenced { epoch_current } => BatchOutcome::Fenced { epoch_current },
+        Verdict::OutOfOrder { sequence_expected } => BatchOutcome::OutOfOrder { sequence_expected },
+        Verdict::UnknownProducer => BatchOutcome::UnknownProducer,
+        Verdict::New if repeats.are_all() => return None,
+        Verdict::New
+            if batch
+                .expect_end_offset
+                .is_some_and(|expected| !end_offset_matches(expected, end_offset)) =>
         {
-            return BatchOutcome::Locked;
+            BatchOutcome::Conflict { end_offset }
         }
-        #[cfg(quipu_zoo)]
-        let facts = self.overlooking_recent_retries(facts);
-        let Some(repeats) = self.repeats_of(batch, facts, time, &changes.loaded) else {
-            return BatchOutcome::Malformed;
-        };
-        if let Some(outcome) = self.rejection(batch, facts, &repeats, &changes.loaded) {
-            return outcome;
-        }
-        let base_offset = self.next_offset;
-        self.record_sequence(batch, facts, changes);
-        if !repeats.are_all() {
-            if let Some(keys) = batch.keys.as_ref().filter(|_| !self.is_key_index_behind()) {
-                self.count_keys(base_offset, repeats.new_of(&keys.records), changes);
+        Verdict::New => key_rejection(state, batch.keys.as_ref()?, facts, repeats, loaded)?,
+    })
+}
+
+fn key_rejection(
+    state: &PartitionState,
+    keys: &BatchKeys,
+    facts: BatchFacts,
+    repeats: &Repeats,
+    loaded: &Loaded,
+) -> Option<BatchOutcome> {
+    if is_key_index_behind(state) && keys.has_conditions() {
+        let offsets = state.keys_end()..state.next_offset;
+        return Some(BatchOutcome::KeyIndexBehind { offsets });
+    }
+    let table = if state.disk.is_some() { &loaded.keys } else { &state.keys };
+    let is_full = || state.disk.is_none() && table.overflows_with(keys);
+    (table.rejection(keys, facts.record_count))
+        .or_else(|| table.record_conflict(keys, repeats))
+        .or_else(|| is_full().then_some(BatchOutcome::TooManyKeys))
+}
+
+/// Updates the versions for the keys of consecutive records.
+pub(super) fn count_keys<'a>(
+    state: &mut PartitionState,
+    base_offset: u64,
+    keys: impl Iterator<Item = &'a Option<KeyHash>>,
+    changes: &mut EntryChanges,
+) {
+    for (offset, key) in (base_offset..).zip(keys) {
+        if let Some(disk) = &mut state.disk {
+            disk.keys_end = offset + 1;
+            if let Some(key) = *key {
+                disk.key_count += u64::from(changes.loaded.keys.get(key).is_none());
+                changes.save_replaced(key, disk.checkpoint_keys_end);
             }
-            if let Some(ids) = &batch.ids {
-                let row = IdRow::of_new(ids, &repeats, base_offset, time);
-                match &mut self.ids {
-                    Some(window) => window.record(row.clone(), ids.window_ms),
-                    None => changes.loaded.ids.extend(row.seen()),
-                }
-                changes.id_rows.push(row);
-            }
-            self.take_offsets(batch, facts, &repeats);
         }
-        BatchOutcome::accepted(base_offset, repeats)
-    }
-
-    pub(super) fn record_sequence(
-        &mut self,
-        batch: &AppendBatch,
-        facts: BatchFacts,
-        changes: &mut EntryChanges,
-    ) {
-        if let Some(identity) = facts.identity {
-            // With deduplication, records may be skipped, so sequences and offsets don't advance
-            // together. A retry then gets its offsets from the ids, and the producer table only
-            // counts records.
-            let counted = batch.ids.as_ref().map(|_| self.producers.end_of(identity.producer));
-            self.producers.record(identity, counted.unwrap_or(self.next_offset), self.time_last);
-            changes.producers.insert(identity.producer);
-        }
-    }
-
-    pub(super) fn take_offsets(
-        &mut self,
-        batch: &AppendBatch,
-        facts: BatchFacts,
-        repeats: &Repeats,
-    ) {
-        self.chain_hash = self.chain_hash.after(self.next_offset, &batch.bytes);
-        self.next_offset += u64::from(facts.record_count - to_u32(repeats.indexes.len()));
-        self.timestamp_max = self.timestamp_max.max(facts.timestamp_max);
-    }
-
-    /// Finds the records with duplicate event ids. `None` if the ids don't match the batch, or are
-    /// missing in a partition that needs them.
-    pub(super) fn repeats_of(
-        &mut self,
-        batch: &AppendBatch,
-        facts: BatchFacts,
-        time: EntryTime,
-        loaded: &Loaded,
-    ) -> Option<Repeats> {
-        let Some(ids) = &batch.ids else { return (!self.has_unique_ids()).then(Repeats::default) };
-        if u32::try_from(ids.records.len()) != Ok(facts.record_count) {
-            return None;
-        }
-        let end = self.next_offset;
-        if let Some(disk) = &mut self.disk {
-            let generations = disk.ids.get_or_insert(IdGenerations::starting_at(end, time));
-            generations.forget(time, ids.window_ms, end);
-            let seen = |id| loaded.ids.get(&id).filter(|seen| generations.remembers(**seen));
-            return Some(Repeats::find(ids, end, |id| seen(id).map(|seen| seen.offset)));
-        }
-        let window = self.ids.get_or_insert_with(|| IdWindow::starting_at(self.next_offset));
-        assert_eq!(window.end(), self.next_offset, "the ids were not restored");
-        window.forget(time, ids.window_ms);
-        Some(Repeats::find(ids, end, |id| window.offset_of(id)))
-    }
-
-    pub(super) fn has_unique_ids(&self) -> bool {
-        self.ids.is_some() || self.disk.is_some_and(|disk| disk.ids.is_some())
-    }
-
-    /// Whether earlier records are not counted yet, so that no key's version is known.
-    pub(super) fn is_key_index_behind(&self) -> bool {
-        self.disk.is_some_and(|disk| disk.keys_end < self.next_offset)
-    }
-
-    /// The outcome of a batch that must not be appended; `None` if the batch is accepted.
-    pub(super) fn rejection(
-        &self,
-        batch: &AppendBatch,
-        facts: BatchFacts,
-        repeats: &Repeats,
-        loaded: &Loaded,
-    ) -> Option<BatchOutcome> {
-        let end_offset = self.next_offset;
-        // BEFORE the conditions: a retry of a successful conditional append must succeed too.
-        Some(match facts.identity.map_or(Verdict::New, |identity| self.producers.check(identity)) {
-            Verdict::Duplicate { .. } if repeats.are_all() => {
-                BatchOutcome::Repeated(repeats.clone())
-            }
-            Verdict::Duplicate { base_offset } => {
-                BatchOutcome::Duplicate { base_offset: base_offset.filter(|_| batch.ids.is_none()) }
-            }
-            Verdict::Fenced { epoch_current } => BatchOutcome::Fenced { epoch_current },
-            Verdict::OutOfOrder { sequence_expected } => {
-                BatchOutcome::OutOfOrder { sequence_expected }
-            }
-            Verdict::UnknownProducer => BatchOutcome::UnknownProducer,
-            Verdict::New if repeats.are_all() => return None,
-            Verdict::New
-                if batch
-                    .expect_end_offset
-                    .is_some_and(|expected| !end_offset_matches(expected, end_offset)) =>
-            {
-                BatchOutcome::Conflict { end_offset }
-            }
-            Verdict::New => self.key_rejection(batch.keys.as_ref()?, facts, repeats, loaded)?,
-        })
-    }
-
-    fn key_rejection(
-        &self,
-        keys: &BatchKeys,
-        facts: BatchFacts,
-        repeats: &Repeats,
-        loaded: &Loaded,
-    ) -> Option<BatchOutcome> {
-        if self.is_key_index_behind() && keys.has_conditions() {
-            let offsets = self.keys_end()..self.next_offset;
-            return Some(BatchOutcome::KeyIndexBehind { offsets });
-        }
-        let table = if self.disk.is_some() { &loaded.keys } else { &self.keys };
-        let is_full = || self.disk.is_none() && table.overflows_with(keys);
-        (table.rejection(keys, facts.record_count))
-            .or_else(|| table.record_conflict(keys, repeats))
-            .or_else(|| is_full().then_some(BatchOutcome::TooManyKeys))
-    }
-
-    /// Updates the versions for the keys of consecutive records.
-    pub(super) fn count_keys<'a>(
-        &mut self,
-        base_offset: u64,
-        keys: impl Iterator<Item = &'a Option<KeyHash>>,
-        changes: &mut EntryChanges,
-    ) {
-        for (offset, key) in (base_offset..).zip(keys) {
-            if let Some(disk) = &mut self.disk {
-                disk.keys_end = offset + 1;
-                if let Some(key) = *key {
-                    disk.key_count += u64::from(changes.loaded.keys.get(key).is_none());
-                    changes.save_replaced(key, disk.checkpoint_keys_end);
-                }
-            }
-            let table = if self.disk.is_some() { &mut changes.loaded.keys } else { &mut self.keys };
-            changes.back_pointer.push(key.map(|key| table.count(key, offset)));
-            changes.keys.extend(key.and_then(|key| Some((key, table.get(key)?))));
-        }
+        let table = if state.disk.is_some() { &mut changes.loaded.keys } else { &mut state.keys };
+        changes.back_pointer.push(key.map(|key| table.count(key, offset)));
+        changes.keys.extend(key.and_then(|key| Some((key, table.get(key)?))));
     }
 }
 

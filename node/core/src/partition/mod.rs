@@ -165,7 +165,7 @@ impl PartitionState {
         let mut changes = EntryChanges { loaded, ..EntryChanges::default() };
         for (batch, range) in append.batches.iter().zip(append.ranges()) {
             let offset = self.next_offset;
-            let outcome = self.apply_batch(batch, time, &mut changes);
+            let outcome = batch::apply_batch(self, batch, time, &mut changes);
             if self.next_offset > offset {
                 if let BatchOutcome::Repeated(repeats) = &outcome {
                     left_out.push((to_u32(outcomes.len()), repeats.indexes.clone()));
@@ -231,8 +231,8 @@ impl PartitionState {
         let mut applied = Applied { time, ..Applied::default() };
         let target = self.checkpoint_list.find(advance.checkpoint_index);
         if self.sealed.is_some() {
-            if self.sealed_at(at).is_some() {
-                self.purge_sealed(advance.checkpoint_index, &mut applied);
+            if sealed::sealed_at(self, at).is_some() {
+                sealed::purge_sealed(self, advance.checkpoint_index, &mut applied);
             }
         } else if let Some(checkpoint) = target.filter(|it| it.next_offset > self.log_start) {
             self.move_start(checkpoint, &mut applied);
@@ -255,7 +255,7 @@ impl PartitionState {
         if trim.before > self.log_start() && trim.before <= self.next_offset {
             if self.sealed.is_none() {
                 self.trimmed = trim.before;
-            } else if let Some(sealed) = self.sealed_at(at) {
+            } else if let Some(sealed) = sealed::sealed_at(self, at) {
                 sealed.log_start = trim.before;
             }
         }
@@ -447,7 +447,7 @@ impl PartitionState {
             let missed = u64::from(zoo::is(Bug::CheckpointMissesKey));
             disk.checkpoint_keys_end = disk.keys_end.saturating_sub(missed);
         }
-        let state_bytes = self.encode_as_starting_at(summary);
+        let state_bytes = persist::encode_as_starting_at(self, summary);
         // The newest checkpoint is never thinned out, so every replica has the same one.
         let changed_since =
             self.checkpoint_list.checkpoints.last().map_or(0, |last| last.next_offset);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::batch::EntryChanges;
-use super::{Applied, IdRow, IndexKeys, KeyHash, KeyTable, PartitionState, PointerRow};
+use super::{Applied, IdRow, IndexKeys, KeyHash, KeyTable, PartitionState, PointerRow, batch};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::limits::POINTER_ROW_RECORDS;
 use crate::position::RaftPosition;
@@ -114,7 +114,7 @@ impl PartitionState {
         let mut pointer_rows = Vec::new();
         for keys in command.keys.chunks(POINTER_ROW_RECORDS) {
             let base_offset = self.keys_end();
-            self.count_keys(base_offset, keys.iter(), &mut changes);
+            batch::count_keys(self, base_offset, keys.iter(), &mut changes);
             let pointers = std::mem::take(&mut changes.back_pointer);
             pointer_rows.push(PointerRow { base_offset, pointers });
         }

@@ -22,7 +22,7 @@ use super::checkpoint_list::{CheckpointLimits, CheckpointList};
 use super::ids::{ID_ROWS_BYTES_MAX, IdRow, IdWindow};
 use super::keys::{KEY_ROW_BYTES, KeyHash, KeyTable};
 use super::producers::{AcceptedBatch, Producers};
-use super::{CheckpointSummary, DiskTables, Membership, PartitionState, Transactions};
+use super::{CheckpointSummary, DiskTables, Membership, PartitionState, Transactions, batch};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::ProducerId;
 use crate::limits::{
@@ -67,7 +67,7 @@ impl PartitionState {
     /// The head row: everything but the checkpoint list, producers, keys and event ids.
     #[must_use]
     pub fn encode_head(&self) -> Bytes {
-        self.encode_head_starting_at(self.log_start)
+        encode_head_starting_at(self, self.log_start)
     }
 
     /// The checkpoint list row: the summary of each checkpoint, without its state.
@@ -108,7 +108,7 @@ impl PartitionState {
                 return Err(invalid("two rows of one producer"));
             }
         }
-        state.check()?;
+        check(&state)?;
         Ok(state)
     }
 
@@ -130,7 +130,7 @@ impl PartitionState {
     /// The whole state in one buffer.
     #[must_use]
     pub fn checkpoint(&self) -> Bytes {
-        let bytes = self.encode_checkpoint(&self.encode_head(), &self.encode_checkpoint_list());
+        let bytes = encode_checkpoint(self, &self.encode_head(), &self.encode_checkpoint_list());
         let ids = Vec::from_iter(self.id_rows().map(IdRow::encode));
         checkpoint_with_ids(checkpoint_with_keys(bytes, &self.keys), &ids)
     }
@@ -167,120 +167,122 @@ impl PartitionState {
         }
         reader.finish().map(|()| state)
     }
+}
 
-    /// Encodes the current state as a replica that starts from it sees it: the log starts here, and
-    /// there are no other checkpoints. The result is small, and identical even on replicas that
-    /// themselves started from different checkpoints.
-    pub(super) fn encode_as_starting_at(&self, checkpoint: CheckpointSummary) -> Bytes {
-        let head = self.encode_head_starting_at(checkpoint.next_offset);
-        self.encode_checkpoint(&head, &encode_checkpoints(&[checkpoint]))
-    }
+/// Encodes the current state as a replica that starts from it sees it: the log starts here, and
+/// there are no other checkpoints. The result is small, and identical even on replicas that
+/// themselves started from different checkpoints.
+pub(super) fn encode_as_starting_at(
+    state: &PartitionState,
+    checkpoint: CheckpointSummary,
+) -> Bytes {
+    let head = encode_head_starting_at(state, checkpoint.next_offset);
+    encode_checkpoint(state, &head, &encode_checkpoints(&[checkpoint]))
+}
 
-    fn encode_checkpoint(&self, head: &[u8], checkpoint_list: &[u8]) -> Bytes {
-        let producers = Vec::from_iter(
-            self.producers.iter().filter(|_| !zoo::is(Bug::CheckpointWithoutProducers)),
-        );
-        let intents = self.transactions.open.intents();
-        let intents = Vec::from_iter(intents.filter(|_| !zoo::is(Bug::CheckpointWithoutOpen)));
-        let mut writer =
-            Writer::with_capacity(head.len() + checkpoint_list.len() + producers.len() * 128 + 32);
-        writer.u8(if intents.is_empty() { CHECKPOINT_VERSION } else { CHECKPOINT_INTENTS_VERSION });
-        writer.bytes(head);
-        writer.bytes(checkpoint_list);
-        writer.list(&producers, PRODUCERS_MAX, |writer, (id, producer)| {
-            writer.bytes(&encode_producer(*id, producer));
-        });
-        if !intents.is_empty() {
-            writer
-                .list(&intents, INTENT_BYTES_MAX, |writer, intent| writer.bytes(&intent.encode()));
-        }
-        writer.finish_with_checksum()
+fn encode_checkpoint(state: &PartitionState, head: &[u8], checkpoint_list: &[u8]) -> Bytes {
+    let producers = Vec::from_iter(
+        state.producers.iter().filter(|_| !zoo::is(Bug::CheckpointWithoutProducers)),
+    );
+    let intents = state.transactions.open.intents();
+    let intents = Vec::from_iter(intents.filter(|_| !zoo::is(Bug::CheckpointWithoutOpen)));
+    let mut writer =
+        Writer::with_capacity(head.len() + checkpoint_list.len() + producers.len() * 128 + 32);
+    writer.u8(if intents.is_empty() { CHECKPOINT_VERSION } else { CHECKPOINT_INTENTS_VERSION });
+    writer.bytes(head);
+    writer.bytes(checkpoint_list);
+    writer.list(&producers, PRODUCERS_MAX, |writer, (id, producer)| {
+        writer.bytes(&encode_producer(*id, producer));
+    });
+    if !intents.is_empty() {
+        writer.list(&intents, INTENT_BYTES_MAX, |writer, intent| writer.bytes(&intent.encode()));
     }
+    writer.finish_with_checksum()
+}
 
-    fn encode_head_starting_at(&self, log_start: u64) -> Bytes {
-        let membership_bytes = self.membership.as_ref().map_or(0, |members| members.bytes.len());
-        let mut writer = Writer::with_capacity(128 + membership_bytes);
-        if self.has_had_transactions() {
-            writer.u8(HEAD_TRANSACTIONS_VERSION);
-            writer.u64(self.transactions.intent_count);
-            writer.u64(self.transactions.aborted_end);
-        }
-        // A checkpoint is past every record that was trimmed before it was made.
-        let is_trimmed = self.trimmed > log_start;
-        writer.u8(match self.ids {
-            Some(_) => HEAD_UNIQUE_VERSION,
-            None if self.disk.is_some() => HEAD_ON_DISK_VERSION,
-            None if is_trimmed => HEAD_TRIMMED_VERSION,
-            None => HEAD_VERSION,
-        });
-        writer.u64(self.checkpoint_list.limits.bytes);
-        writer.u64(self.checkpoint_list.limits.ms);
-        writer.u64(self.next_offset);
-        writer.u64(log_start);
-        self.chain_hash.write(&mut writer);
-        RaftPosition::write_option(self.applied, &mut writer);
-        Membership::write_option(self.membership.as_ref(), &mut writer);
-        writer.u64(self.bytes_total);
-        writer.option(self.time_first, |writer, time| writer.u64(time.0));
-        writer.u64(self.time_last.0);
-        writer.i64(self.timestamp_max);
-        if let Some(ids) = &self.ids {
-            writer.u64(ids.start);
-            writer.bool(is_trimmed);
-        }
-        if let Some(disk) = self.disk {
-            disk.write(&mut writer);
-            writer.bool(is_trimmed);
-        }
-        if is_trimmed {
-            writer.u64(self.trimmed);
-        }
-        writer.finish()
+fn encode_head_starting_at(state: &PartitionState, log_start: u64) -> Bytes {
+    let membership_bytes = state.membership.as_ref().map_or(0, |members| members.bytes.len());
+    let mut writer = Writer::with_capacity(128 + membership_bytes);
+    if state.has_had_transactions() {
+        writer.u8(HEAD_TRANSACTIONS_VERSION);
+        writer.u64(state.transactions.intent_count);
+        writer.u64(state.transactions.aborted_end);
     }
+    // A checkpoint is past every record that was trimmed before it was made.
+    let is_trimmed = state.trimmed > log_start;
+    writer.u8(match state.ids {
+        Some(_) => HEAD_UNIQUE_VERSION,
+        None if state.disk.is_some() => HEAD_ON_DISK_VERSION,
+        None if is_trimmed => HEAD_TRIMMED_VERSION,
+        None => HEAD_VERSION,
+    });
+    writer.u64(state.checkpoint_list.limits.bytes);
+    writer.u64(state.checkpoint_list.limits.ms);
+    writer.u64(state.next_offset);
+    writer.u64(log_start);
+    state.chain_hash.write(&mut writer);
+    RaftPosition::write_option(state.applied, &mut writer);
+    Membership::write_option(state.membership.as_ref(), &mut writer);
+    writer.u64(state.bytes_total);
+    writer.option(state.time_first, |writer, time| writer.u64(time.0));
+    writer.u64(state.time_last.0);
+    writer.i64(state.timestamp_max);
+    if let Some(ids) = &state.ids {
+        writer.u64(ids.start);
+        writer.bool(is_trimmed);
+    }
+    if let Some(disk) = state.disk {
+        disk.write(&mut writer);
+        writer.bool(is_trimmed);
+    }
+    if is_trimmed {
+        writer.u64(state.trimmed);
+    }
+    writer.finish()
+}
 
-    /// Validates the invariants that apply relies on. The checksums were correct, so a violation
-    /// means a bug in the writer, or rows that don't belong together.
-    fn check(&self) -> Result<(), DecodeError> {
-        if self.next_offset > OFFSET_MAX || self.bytes_total > OFFSET_MAX {
-            return Err(invalid("an offset or total is out of range"));
-        }
-        if self.log_start().max(self.ids_missing().start) > self.next_offset {
-            return Err(invalid("the log starts after its end"));
-        }
-        let end = CheckpointSummary {
-            number: u64::MAX,
-            position: self.applied.unwrap_or(RaftPosition { term: 0, index: 0 }),
-            next_offset: self.next_offset,
-            bytes_total: self.bytes_total,
-            time: self.time_last,
-        };
-        let checkpoints = &self.checkpoint_list.checkpoints;
-        let above = checkpoints.iter().skip(1).chain(std::iter::once(&end));
-        for (checkpoint, next) in checkpoints.iter().zip(above) {
-            let in_order = checkpoint.number < next.number
-                && checkpoint.position <= next.position
-                && checkpoint.next_offset <= next.next_offset
-                && checkpoint.bytes_total <= next.bytes_total
-                && checkpoint.time <= next.time;
-            if !in_order {
-                return Err(invalid("checkpoints are not in order"));
-            }
-        }
-        if checkpoints.windows(2).any(|pair| pair[0].position.index >= pair[1].position.index) {
-            return Err(invalid("two checkpoints at one entry"));
-        }
-        if checkpoints.first().is_some_and(|checkpoint| checkpoint.next_offset < self.log_start) {
-            return Err(invalid("a checkpoint lies before the log start"));
-        }
-        let in_log = |batch: &AcceptedBatch| {
-            self.has_unique_ids()
-                || batch.base_offset + u64::from(batch.record_count) <= self.next_offset
-        };
-        if !self.producers.iter().all(|(_, producer)| producer.batches.iter().all(in_log)) {
-            return Err(invalid("a producer's batch lies after the log's end"));
-        }
-        Ok(())
+/// Validates the invariants that apply relies on. The checksums were correct, so a violation
+/// means a bug in the writer, or rows that don't belong together.
+fn check(state: &PartitionState) -> Result<(), DecodeError> {
+    if state.next_offset > OFFSET_MAX || state.bytes_total > OFFSET_MAX {
+        return Err(invalid("an offset or total is out of range"));
     }
+    if state.log_start().max(state.ids_missing().start) > state.next_offset {
+        return Err(invalid("the log starts after its end"));
+    }
+    let end = CheckpointSummary {
+        number: u64::MAX,
+        position: state.applied.unwrap_or(RaftPosition { term: 0, index: 0 }),
+        next_offset: state.next_offset,
+        bytes_total: state.bytes_total,
+        time: state.time_last,
+    };
+    let checkpoints = &state.checkpoint_list.checkpoints;
+    let above = checkpoints.iter().skip(1).chain(std::iter::once(&end));
+    for (checkpoint, next) in checkpoints.iter().zip(above) {
+        let in_order = checkpoint.number < next.number
+            && checkpoint.position <= next.position
+            && checkpoint.next_offset <= next.next_offset
+            && checkpoint.bytes_total <= next.bytes_total
+            && checkpoint.time <= next.time;
+        if !in_order {
+            return Err(invalid("checkpoints are not in order"));
+        }
+    }
+    if checkpoints.windows(2).any(|pair| pair[0].position.index >= pair[1].position.index) {
+        return Err(invalid("two checkpoints at one entry"));
+    }
+    if checkpoints.first().is_some_and(|checkpoint| checkpoint.next_offset < state.log_start) {
+        return Err(invalid("a checkpoint lies before the log start"));
+    }
+    let in_log = |batch: &AcceptedBatch| {
+        batch::has_unique_ids(state)
+            || batch.base_offset + u64::from(batch.record_count) <= state.next_offset
+    };
+    if !state.producers.iter().all(|(_, producer)| producer.batches.iter().all(in_log)) {
+        return Err(invalid("a producer's batch lies after the log's end"));
+    }
+    Ok(())
 }
 
 impl Membership {

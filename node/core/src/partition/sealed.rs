@@ -111,7 +111,7 @@ impl PartitionState {
             applied.producers_removed = self.producers.retain(|id| keeps_keys && id.is_hashed());
         }
         let stored_from = self.retained().stored_from;
-        let Some(sealed) = self.sealed_at(at) else { return (applied, false) };
+        let Some(sealed) = sealed_at(self, at) else { return (applied, false) };
         let is_current = clean.generation == sealed.generation;
         match &clean.step {
             CleanStep::Checkpoint => {}
@@ -161,7 +161,8 @@ impl PartitionState {
             }
             CleanStep::Finish { checkpoint_index, result } => {
                 sealed.lacks_pointers &= !(is_current && result.has_pointers);
-                let purged = is_current.then(|| self.purge_sealed(*checkpoint_index, &mut applied));
+                let purged =
+                    is_current.then(|| purge_sealed(self, *checkpoint_index, &mut applied));
                 let Some(sealed) = purged.flatten() else { return (applied, false) };
                 sealed.last_pass = *result;
                 let erased = Arc::make_mut(&mut sealed.erased);
@@ -173,37 +174,36 @@ impl PartitionState {
         }
         (applied, true)
     }
+}
 
-    /// The sealed state for the entry `at` to change; `None` if it has that change already.
-    pub(super) fn sealed_at(&mut self, at: RaftPosition) -> Option<&mut Sealed> {
-        let sealed = Arc::make_mut(self.sealed.as_mut().filter(|it| it.index < at.index)?);
-        sealed.index = at.index;
-        Some(sealed)
-    }
+/// The sealed state for the entry `at` to change; `None` if it has that change already.
+pub(super) fn sealed_at(state: &mut PartitionState, at: RaftPosition) -> Option<&mut Sealed> {
+    let sealed = Arc::make_mut(state.sealed.as_mut().filter(|it| it.index < at.index)?);
+    sealed.index = at.index;
+    Some(sealed)
+}
 
-    /// Lets the log begin at a checkpoint, unless the blocks lack something that its entries have.
-    pub(super) fn purge_sealed(
-        &mut self,
-        index: u64,
-        applied: &mut Applied,
-    ) -> Option<&mut Sealed> {
-        let sealed = self.sealed.as_ref()?;
-        if index > sealed.purge_index {
-            let checkpoint = self.checkpoint_list.find(index)?;
-            // Pointers that were added later are in no snapshot until a pass has copied them.
-            let has_keys = self.disk.is_some_and(|tables| tables.key_count > 0);
-            let is_unsealed = checkpoint.next_offset > sealed.offsets.end;
-            if (is_unsealed && !zoo::is(Bug::PurgeBeforeSealed))
-                || (has_keys && sealed.lacks_pointers)
-            {
-                return None;
-            }
-            self.move_start(checkpoint, applied);
+/// Lets the log begin at a checkpoint, unless the blocks lack something that its entries have.
+pub(super) fn purge_sealed<'a>(
+    state: &'a mut PartitionState,
+    index: u64,
+    applied: &mut Applied,
+) -> Option<&'a mut Sealed> {
+    let sealed = state.sealed.as_ref()?;
+    if index > sealed.purge_index {
+        let checkpoint = state.checkpoint_list.find(index)?;
+        // Pointers that were added later are in no snapshot until a pass has copied them.
+        let has_keys = state.disk.is_some_and(|tables| tables.key_count > 0);
+        let is_unsealed = checkpoint.next_offset > sealed.offsets.end;
+        if (is_unsealed && !zoo::is(Bug::PurgeBeforeSealed)) || (has_keys && sealed.lacks_pointers)
+        {
+            return None;
         }
-        let sealed = Arc::make_mut(self.sealed.as_mut()?);
-        sealed.purge_index = sealed.purge_index.max(index);
-        Some(sealed)
+        state.move_start(checkpoint, applied);
     }
+    let sealed = Arc::make_mut(state.sealed.as_mut()?);
+    sealed.purge_index = sealed.purge_index.max(index);
+    Some(sealed)
 }
 
 impl Sealed {

@@ -13,7 +13,7 @@ use super::batch::EntryChanges;
 use super::batch_facts::{BatchFacts, batch_facts};
 use super::{
     AppendBatch, BatchOutcome, IdRow, Intent, IntentChange, KeyTable, Loaded, OpenTransactions,
-    PartitionState, Repeats, SeenId,
+    PartitionState, Repeats, SeenId, batch,
 };
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::ProducerId;
@@ -81,196 +81,196 @@ impl PartitionState {
         }
         Ok(())
     }
+}
 
-    pub(super) fn apply_step(
-        &mut self,
-        step: &TransactionStep,
-        batch: &AppendBatch,
-        changes: &mut EntryChanges,
-    ) -> BatchOutcome {
-        let TransactionStep { transaction, marker } = step;
-        let ignores_name =
-            zoo::is(if marker.is_some() { Bug::MarkerUnnamed } else { Bug::BatchAfterMarker });
-        if self.producers.has_ended(transaction) && !ignores_name {
-            return BatchOutcome::TransactionEnded;
-        }
-        if self.transactions.open.blocker_of(batch).is_some() {
-            return BatchOutcome::Locked;
-        }
-        match marker {
-            Some(decision) => self.apply_marker(transaction, *decision, batch, changes),
-            None => self.prepare(transaction, batch, changes).unwrap_or(BatchOutcome::Malformed),
-        }
+pub(super) fn apply_step(
+    state: &mut PartitionState,
+    step: &TransactionStep,
+    batch: &AppendBatch,
+    changes: &mut EntryChanges,
+) -> BatchOutcome {
+    let TransactionStep { transaction, marker } = step;
+    let ignores_name =
+        zoo::is(if marker.is_some() { Bug::MarkerUnnamed } else { Bug::BatchAfterMarker });
+    if state.producers.has_ended(transaction) && !ignores_name {
+        return BatchOutcome::TransactionEnded;
     }
+    if state.transactions.open.blocker_of(batch).is_some() {
+        return BatchOutcome::Locked;
+    }
+    match marker {
+        Some(decision) => apply_marker(state, transaction, *decision, batch, changes),
+        None => prepare(state, transaction, batch, changes).unwrap_or(BatchOutcome::Malformed),
+    }
+}
 
-    /// Checks and appends a batch of a transaction; `None` if it is malformed.
-    fn prepare(
-        &mut self,
-        transaction: &Transaction,
-        batch: &AppendBatch,
-        changes: &mut EntryChanges,
-    ) -> Option<BatchOutcome> {
-        let is_atomic = transaction.id.is_none();
-        let open = &self.transactions.open;
-        // An atomic append has one batch for each partition, and needs no sequence.
-        if let Some(first) = open.of(transaction.session.producer).filter(|_| is_atomic) {
-            let retry = BatchOutcome::Duplicate { base_offset: first.base_offset };
-            return Some(if first.fingerprint == fingerprint(batch) {
-                retry
-            } else {
-                BatchOutcome::Locked
-            });
-        }
-        let has_room = open.has_room_for(transaction, batch);
-        let facts = if is_atomic && batch.bytes.is_empty() {
-            BatchFacts { record_count: 0, timestamp_max: i64::MIN, identity: None }
+/// Checks and appends a batch of a transaction; `None` if it is malformed.
+fn prepare(
+    state: &mut PartitionState,
+    transaction: &Transaction,
+    batch: &AppendBatch,
+    changes: &mut EntryChanges,
+) -> Option<BatchOutcome> {
+    let is_atomic = transaction.id.is_none();
+    let open = &state.transactions.open;
+    // An atomic append has one batch for each partition, and needs no sequence.
+    if let Some(first) = open.of(transaction.session.producer).filter(|_| is_atomic) {
+        let retry = BatchOutcome::Duplicate { base_offset: first.base_offset };
+        return Some(if first.fingerprint == fingerprint(batch) {
+            retry
         } else {
-            let facts = batch_facts(&batch.bytes, batch.any_sequence)?;
-            BatchFacts { identity: facts.identity.filter(|_| !is_atomic), ..facts }
-        };
-        let own = self.with_own_writes(batch, &changes.loaded);
-        let repeats = self.repeats_of(batch, facts, self.time_last, &own)?;
-        if is_atomic && !repeats.indexes.is_empty() {
-            return Some(BatchOutcome::Repeated(repeats));
-        }
-        if let Some(outcome) = self.rejection(batch, facts, &repeats, &own) {
-            return Some(outcome);
-        }
-        if !has_room {
-            return Some(BatchOutcome::TooManyLocks);
-        }
-        self.record_sequence(batch, facts, changes);
-        self.producers.advance(transaction.session, transaction.number, self.time_last);
-        changes.producers.insert(transaction.session.producer);
-        let base_offset = self.next_offset;
-        if !repeats.are_all() {
-            self.add_intent(transaction, batch, &repeats, own.keys, changes);
-            if facts.record_count > 0 {
-                self.take_offsets(batch, facts, &repeats);
-            }
-        }
-        Some(BatchOutcome::accepted(base_offset, repeats))
+            BatchOutcome::Locked
+        });
     }
+    let has_room = open.has_room_for(transaction, batch);
+    let facts = if is_atomic && batch.bytes.is_empty() {
+        BatchFacts { record_count: 0, timestamp_max: i64::MIN, identity: None }
+    } else {
+        let facts = batch_facts(&batch.bytes, batch.any_sequence)?;
+        BatchFacts { identity: facts.identity.filter(|_| !is_atomic), ..facts }
+    };
+    let own = with_own_writes(state, batch, &changes.loaded);
+    let repeats = batch::repeats_of(state, batch, facts, state.time_last, &own)?;
+    if is_atomic && !repeats.indexes.is_empty() {
+        return Some(BatchOutcome::Repeated(repeats));
+    }
+    if let Some(outcome) = batch::rejection(state, batch, facts, &repeats, &own) {
+        return Some(outcome);
+    }
+    if !has_room {
+        return Some(BatchOutcome::TooManyLocks);
+    }
+    batch::record_sequence(state, batch, facts, changes);
+    state.producers.advance(transaction.session, transaction.number, state.time_last);
+    changes.producers.insert(transaction.session.producer);
+    let base_offset = state.next_offset;
+    if !repeats.are_all() {
+        add_intent(state, transaction, batch, &repeats, own.keys, changes);
+        if facts.record_count > 0 {
+            batch::take_offsets(state, batch, facts, &repeats);
+        }
+    }
+    Some(BatchOutcome::accepted(base_offset, repeats))
+}
 
-    /// The rows of a batch's keys and ids, with the earlier batches of its transaction.
-    fn with_own_writes(&self, batch: &AppendBatch, committed: &Loaded) -> Loaded {
-        let open = &self.transactions.open;
-        let mut own = Loaded::default();
-        own.keys.extend(batch.named_keys().filter_map(|key| {
-            let written = open.keys.get(&key).and_then(|intent| intent.heads.get(key));
-            Some((key, written.or_else(|| committed.keys.get(key))?))
-        }));
-        own.ids.extend(batch.named_ids().filter_map(|id| {
-            let written =
-                open.ids.get(&id).map(|&(_, offset)| SeenId { offset, time: self.time_last });
-            Some((id, written.or_else(|| committed.ids.get(&id).copied())?))
-        }));
-        own
-    }
+/// The rows of a batch's keys and ids, with the earlier batches of its transaction.
+fn with_own_writes(state: &PartitionState, batch: &AppendBatch, committed: &Loaded) -> Loaded {
+    let open = &state.transactions.open;
+    let mut own = Loaded::default();
+    own.keys.extend(batch.named_keys().filter_map(|key| {
+        let written = open.keys.get(&key).and_then(|intent| intent.heads.get(key));
+        Some((key, written.or_else(|| committed.keys.get(key))?))
+    }));
+    own.ids.extend(batch.named_ids().filter_map(|id| {
+        let written =
+            open.ids.get(&id).map(|&(_, offset)| SeenId { offset, time: state.time_last });
+        Some((id, written.or_else(|| committed.ids.get(&id).copied())?))
+    }));
+    own
+}
 
-    fn add_intent(
-        &mut self,
-        transaction: &Transaction,
-        batch: &AppendBatch,
-        repeats: &Repeats,
-        mut heads: KeyTable,
-        changes: &mut EntryChanges,
-    ) {
-        let (base_offset, time) = (self.next_offset, self.time_last);
-        let has_records = !batch.bytes.is_empty();
-        let ids = batch.ids.as_ref().filter(|_| has_records);
-        let mut intent = Intent {
-            number: self.transactions.intent_count,
-            transaction: transaction.clone(),
-            time,
-            base_offset: has_records.then_some(base_offset),
-            fingerprint: if transaction.id.is_none() { fingerprint(batch) } else { 0 },
-            heads: KeyTable::default(),
-            new_key_count: 0,
-            expected: Vec::new(),
-            ids: ids.map(|ids| IdRow::of_new(ids, repeats, base_offset, time)),
-        };
-        let disk = self.disk.as_mut().filter(|disk| disk.keys_end == base_offset);
-        if let Some((keys, disk)) = batch.keys.as_ref().zip(disk) {
-            for key in repeats.new_of(&keys.records) {
-                let previous = key.map(|key| heads.count(key, disk.keys_end));
-                intent.new_key_count += u64::from(previous.is_some_and(|it| it.record.is_none()));
-                changes.back_pointer.push(previous);
-                disk.keys_end += 1;
-            }
-            intent.heads = heads.changed_since(base_offset);
-            if !zoo::is(Bug::ExpectedKeyNotHeld) {
-                let expected = keys.expected.iter().map(|expected| expected.key);
-                intent.expected = expected.filter(|key| intent.heads.get(*key).is_none()).collect();
-            }
+fn add_intent(
+    state: &mut PartitionState,
+    transaction: &Transaction,
+    batch: &AppendBatch,
+    repeats: &Repeats,
+    mut heads: KeyTable,
+    changes: &mut EntryChanges,
+) {
+    let (base_offset, time) = (state.next_offset, state.time_last);
+    let has_records = !batch.bytes.is_empty();
+    let ids = batch.ids.as_ref().filter(|_| has_records);
+    let mut intent = Intent {
+        number: state.transactions.intent_count,
+        transaction: transaction.clone(),
+        time,
+        base_offset: has_records.then_some(base_offset),
+        fingerprint: if transaction.id.is_none() { fingerprint(batch) } else { 0 },
+        heads: KeyTable::default(),
+        new_key_count: 0,
+        expected: Vec::new(),
+        ids: ids.map(|ids| IdRow::of_new(ids, repeats, base_offset, time)),
+    };
+    let disk = state.disk.as_mut().filter(|disk| disk.keys_end == base_offset);
+    if let Some((keys, disk)) = batch.keys.as_ref().zip(disk) {
+        for key in repeats.new_of(&keys.records) {
+            let previous = key.map(|key| heads.count(key, disk.keys_end));
+            intent.new_key_count += u64::from(previous.is_some_and(|it| it.record.is_none()));
+            changes.back_pointer.push(previous);
+            disk.keys_end += 1;
         }
-        if intent.lock_count() > 0 || !self.transactions.open.contains(transaction) {
-            let intent = Arc::new(intent);
-            self.transactions.intent_count += 1;
-            self.transactions.open.add(intent.clone());
-            changes.intents.push(IntentChange::Added(intent));
+        intent.heads = heads.changed_since(base_offset);
+        if !zoo::is(Bug::ExpectedKeyNotHeld) {
+            let expected = keys.expected.iter().map(|expected| expected.key);
+            intent.expected = expected.filter(|key| intent.heads.get(*key).is_none()).collect();
         }
     }
+    if intent.lock_count() > 0 || !state.transactions.open.contains(transaction) {
+        let intent = Arc::new(intent);
+        state.transactions.intent_count += 1;
+        state.transactions.open.add(intent.clone());
+        changes.intents.push(IntentChange::Added(intent));
+    }
+}
 
-    /// Ends a transaction. The marker takes an offset only if the transaction has records here.
-    fn apply_marker(
-        &mut self,
-        transaction: &Transaction,
-        decision: Decision,
-        marker: &AppendBatch,
-        changes: &mut EntryChanges,
-    ) -> BatchOutcome {
-        let producer = transaction.session.producer;
-        self.producers.advance(
-            transaction.session,
-            transaction.number.saturating_add(1),
-            self.time_last,
-        );
-        changes.producers.insert(producer);
-        let intents = self.transactions.open.remove(producer);
-        let numbers = intents.iter().map(|intent| intent.number).collect();
-        changes.intents.push(IntentChange::Ended(producer, numbers));
-        let Some(offset_first) = intents.first().and_then(|first| first.base_offset) else {
-            return BatchOutcome::TransactionEnded;
-        };
-        let base_offset = self.next_offset;
-        if marker.keys.is_some() && !self.is_key_index_behind() {
-            self.count_keys(base_offset, [None].iter(), changes);
-        }
-        let facts = BatchFacts { record_count: 1, timestamp_max: i64::MIN, identity: None };
-        self.take_offsets(marker, facts, &Repeats::default());
-        if decision == Decision::Commit || zoo::is(Bug::AbortedIdKept) {
-            for ids in intents.iter().filter_map(|intent| intent.ids.as_ref()) {
-                changes.loaded.ids.extend(ids.seen());
-                changes.id_rows.push(ids.clone());
-            }
-        }
-        match decision {
-            Decision::Commit => self.commit_heads(&intents, changes),
-            Decision::Abort => {
-                let (offsets, stable_offset) = (offset_first..base_offset, self.stable_offset());
-                self.transactions.aborted_end = base_offset;
-                changes.aborted.push(Aborted { producer, offsets, stable_offset });
-            }
-        }
-        BatchOutcome::Appended { base_offset }
+/// Ends a transaction. The marker takes an offset only if the transaction has records here.
+fn apply_marker(
+    state: &mut PartitionState,
+    transaction: &Transaction,
+    decision: Decision,
+    marker: &AppendBatch,
+    changes: &mut EntryChanges,
+) -> BatchOutcome {
+    let producer = transaction.session.producer;
+    state.producers.advance(
+        transaction.session,
+        transaction.number.saturating_add(1),
+        state.time_last,
+    );
+    changes.producers.insert(producer);
+    let intents = state.transactions.open.remove(producer);
+    let numbers = intents.iter().map(|intent| intent.number).collect();
+    changes.intents.push(IntentChange::Ended(producer, numbers));
+    let Some(offset_first) = intents.first().and_then(|first| first.base_offset) else {
+        return BatchOutcome::TransactionEnded;
+    };
+    let base_offset = state.next_offset;
+    if marker.keys.is_some() && !batch::is_key_index_behind(state) {
+        batch::count_keys(state, base_offset, [None].iter(), changes);
     }
+    let facts = BatchFacts { record_count: 1, timestamp_max: i64::MIN, identity: None };
+    batch::take_offsets(state, marker, facts, &Repeats::default());
+    if decision == Decision::Commit || zoo::is(Bug::AbortedIdKept) {
+        for ids in intents.iter().filter_map(|intent| intent.ids.as_ref()) {
+            changes.loaded.ids.extend(ids.seen());
+            changes.id_rows.push(ids.clone());
+        }
+    }
+    match decision {
+        Decision::Commit => commit_heads(state, &intents, changes),
+        Decision::Abort => {
+            let (offsets, stable_offset) = (offset_first..base_offset, state.stable_offset());
+            state.transactions.aborted_end = base_offset;
+            changes.aborted.push(Aborted { producer, offsets, stable_offset });
+        }
+    }
+    BatchOutcome::Appended { base_offset }
+}
 
-    /// A checkpoint's pages may bring a new replica these heads early, as their offsets are below
-    /// it. That does no harm: the keys are locked there, and this overwrites their heads.
-    fn commit_heads(&mut self, intents: &[Arc<Intent>], changes: &mut EntryChanges) {
-        let Some(disk) = &mut self.disk else { return };
-        let mut heads = KeyTable::default();
-        for intent in intents {
-            heads.extend(intent.heads.iter());
-            disk.key_count += intent.new_key_count;
-        }
-        for key in heads.keys() {
-            changes.save_replaced(key, disk.checkpoint_keys_end);
-        }
-        changes.loaded.keys.extend(heads.iter());
-        changes.keys.absorb(heads);
+/// A checkpoint's pages may bring a new replica these heads early, as their offsets are below
+/// it. That does no harm: the keys are locked there, and this overwrites their heads.
+fn commit_heads(state: &mut PartitionState, intents: &[Arc<Intent>], changes: &mut EntryChanges) {
+    let Some(disk) = &mut state.disk else { return };
+    let mut heads = KeyTable::default();
+    for intent in intents {
+        heads.extend(intent.heads.iter());
+        disk.key_count += intent.new_key_count;
     }
+    for key in heads.keys() {
+        changes.save_replaced(key, disk.checkpoint_keys_end);
+    }
+    changes.loaded.keys.extend(heads.iter());
+    changes.keys.absorb(heads);
 }
 
 impl TransactionStep {

@@ -205,15 +205,6 @@ impl MemoryEngine {
         found
     }
 
-    /// Makes every value in `range` unreadable, like a lost block. Returns how many there are.
-    pub fn damage_range(&self, space: Space, range: &KeyRange) -> usize {
-        let keys: Vec<Bytes> = {
-            let disk = self.disk();
-            disk.durable.pairs(space, range).map(|(key, _)| key.clone()).collect()
-        };
-        keys.iter().filter(|key| self.damage(space, key, Damage::Unreadable)).count()
-    }
-
     /// Simulates a misdirected write: `onto` gets the value of `from`, and `from` becomes
     /// unreadable. Returns `false` if either key has no value.
     pub fn misdirect(&self, space: Space, from: &[u8], onto: &[u8]) -> bool {

@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 pub use self::apply::ClassicOutcome;
+pub(super) use self::apply::apply_classic;
 pub use self::command::{
     AssignMembers, ClassicCommand, ClassicCommitter, CommitAsClassic, CompleteJoin, MarkGroupEmpty,
     ReplaceMember,
