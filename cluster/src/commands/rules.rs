@@ -31,15 +31,12 @@ pub(super) async fn run(global: &GlobalArgs, args: RulesArgs) -> anyhow::Result<
         return played.map_err(|error| error.downcast().map_or_else(|other| other, in_file));
     }
     if args.mermaid {
-        let measured = match connect(global).await {
-            Ok(client) => Flow::measure(&client, &rules).await.map_err(in_file)?,
+        let mut flow = Flow::of(&rules);
+        match connect(global).await {
+            Ok(client) => flow.measure(&client, rules.name()).await.map_err(in_file)?,
             Err(error) if is_json(global) => return Err(error),
-            Err(error) => {
-                note(&format!("without rates: {}", failure::text(&error)));
-                None
-            }
-        };
-        let flow = measured.unwrap_or_else(|| Flow::of(&rules));
+            Err(error) => note(&format!("without rates: {}", failure::text(&error))),
+        }
         return if is_json(global) { print_json(&flow) } else { print(flow.mermaid().as_bytes()) };
     }
     let mut client = connect(global).await?;

@@ -14,7 +14,7 @@ use crate::error::FileError;
 use crate::rule::{By, Kind, Machine, Output, Rule, Rules, Webhook, rejected_topic};
 
 const FILE_BYTES_MAX: usize = 1 << 20;
-const RULES_MAX: usize = 200;
+pub(crate) const RULES_MAX: usize = 200;
 const NAME_BYTES_MAX: usize = 100;
 /// A hundred years, so that no sum of times overflows.
 const DURATION_MS_MAX: i64 = 100 * 365 * 24 * 3_600_000;

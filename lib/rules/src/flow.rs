@@ -1,40 +1,45 @@
-//! The flow between topics and rules, with rates and lag. Runners store its shape for the console.
+//! The flow between topics and rules, with rates and lag. Runners store its shape, so that
+//! the nodes can measure it without the file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use quipu_client::{AdminError, Client, Code, ErrorCode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::checkpoint::{Checkpoint, Versioned, task_key};
+use crate::checkpoint::{Checkpoint, Versioned};
 use crate::engine::Counts;
 use crate::error::RunError;
-use crate::rule::{Kind, Rule, Rules};
-use crate::topics::Topics;
+use crate::file::RULES_MAX;
+use crate::rule::{Rule, Rules, tasks_topic};
+use crate::topics::SLOTS;
 
 /// Its key in `NAME.tasks`, which no rule can have as its name.
 pub(crate) const KEY: &str = ".flow";
 
 /// The time between the two samples of a rate.
 const SAMPLE_PAUSE: Duration = Duration::from_secs(1);
+/// Limits the listing of a topic that may be no runner's.
+const KEY_PAGES_MAX: usize = 20;
 
 /// The rules of a file as a graph.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Flow {
     rules: Vec<Step>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 struct Step {
     name: String,
-    kind: &'static str,
+    kind: String,
     group: String,
     from: Vec<String>,
     /// A topic; for a webhook, its origin, since a whole URL may have a secret.
     to: String,
-    #[serde(flatten)]
+    #[serde(flatten, skip_deserializing)]
     figures: Option<Figures>,
 }
 
@@ -58,7 +63,7 @@ impl Flow {
     pub fn of(rules: &Rules) -> Flow {
         let step = |rule: &Rule| Step {
             name: rule.name.clone(),
-            kind: rule.kind.name(),
+            kind: rule.kind.name().to_owned(),
             group: rule.group.clone(),
             from: rule.from.clone(),
             to: rule.output.to.clone(),
@@ -67,36 +72,59 @@ impl Flow {
         Flow { rules: rules.rules.iter().map(|rule| step(rule)).collect() }
     }
 
-    /// The graph with what the rules do now, which takes a second. `None` if they have never run.
+    /// The graph that the runners of these rules have stored last, without figures.
     ///
     /// # Errors
-    /// If a rule's topic is missing, or the cluster does not answer.
-    pub async fn measure(client: &Client, rules: &Rules) -> Result<Option<Flow>, RunError> {
-        match client.admin().describe_topic(&rules.tasks_topic()).await {
-            Err(AdminError::UnknownTopic { .. }) => return Ok(None),
+    /// UNKNOWN_TOPIC if they have never run, or if the cluster does not answer.
+    pub async fn stored(client: &Client, name: &str) -> Result<Flow, RunError> {
+        let (_, stored) = Versioned::read::<Flow>(client, tasks_topic(name), KEY.into()).await?;
+        stored.filter(|flow| flow.rules.len() <= RULES_MAX).ok_or_else(|| RunError::Taken {
+            topic: tasks_topic(name),
+            cause: "it has no flow of rules".to_owned(),
+        })
+    }
+
+    /// Adds what the rules of this name do now, which takes a second, unless they have never run.
+    ///
+    /// # Errors
+    /// If the cluster does not answer.
+    pub async fn measure(&mut self, client: &Client, name: &str) -> Result<(), RunError> {
+        let topic = tasks_topic(name);
+        match Box::pin(client.admin().describe_topic(&topic)).await {
+            Err(AdminError::UnknownTopic { .. }) => return Ok(()),
             described => described?,
         };
-        let topics = Topics::describe(client, rules).await?;
-        let measured = rules.rules.iter().map(async |rule| {
-            let began = Instant::now();
-            let first = sample(client, rules, &topics, rule).await?;
-            sleep(SAMPLE_PAUSE).await;
-            let seconds = began.elapsed().as_secs_f64();
-            let last = sample(client, rules, &topics, rule).await?;
-            let rate = |first: u64, last: u64| last.saturating_sub(first) as f64 / seconds;
-            Ok::<_, RunError>(Figures {
+        let began = Instant::now();
+        let first = self.sample(client, &topic).await?;
+        sleep(SAMPLE_PAUSE).await;
+        let seconds = began.elapsed().as_secs_f64();
+        let last = self.sample(client, &topic).await?;
+        let rate = |first: u64, last: u64| last.saturating_sub(first) as f64 / seconds;
+        for (step, (first, last)) in self.rules.iter_mut().zip(first.into_iter().zip(last)) {
+            step.figures = Some(Figures {
                 read_rate: rate(first.offset_sum, last.offset_sum),
                 emit_rate: first.counts.zip(last.counts).map(|(a, b)| rate(a.emitted, b.emitted)),
                 ..last
-            })
+            });
+        }
+        Ok(())
+    }
+
+    /// The figures of each rule, without rates.
+    async fn sample(&self, client: &Client, topic: &str) -> Result<Vec<Figures>, RunError> {
+        let lists = (0..SLOTS).map(|partition| Box::pin(task_keys(client, topic, partition)));
+        let keys = try_join_all(lists).await?;
+        let mut tasks = BTreeMap::<_, Vec<_>>::new();
+        for key in keys.iter().flatten() {
+            if let Some((rule, _)) = key.split_once('/') {
+                tasks.entry(rule).or_default().push(key.clone());
+            }
+        }
+        let samples = self.rules.iter().map(|step| {
+            let keys = tasks.remove(step.name.as_str()).unwrap_or_default();
+            Box::pin(step.sample(client, topic, keys))
         });
-        let mut flow = Flow::of(rules);
-        let measured = futures::future::try_join_all(measured).await?;
-        flow.rules
-            .iter_mut()
-            .zip(measured)
-            .for_each(|(step, figures)| step.figures = Some(figures));
-        Ok(Some(flow))
+        try_join_all(Vec::from_iter(samples)).await
     }
 
     /// Draws the graph in Mermaid's language.
@@ -134,35 +162,50 @@ impl Figures {
     }
 }
 
-async fn sample(
-    client: &Client,
-    rules: &Rules,
-    topics: &Topics,
-    rule: &Rule,
-) -> Result<Figures, RunError> {
-    let mut lags = match client.groups().lag(&rule.group).await {
-        Err(error) if error.code() == Code::Server(ErrorCode::UnknownGroup) => Vec::new(),
-        lags => lags?,
-    };
-    lags.retain(|lag| rule.from.contains(&lag.topic));
-    let mut figures = Figures {
-        lag: lags
-            .iter()
-            .map(|partition| partition.lag)
-            .sum::<Option<u64>>()
-            .filter(|_| !lags.is_empty()),
-        offset_sum: lags.iter().filter_map(|partition| partition.group_offset).sum(),
-        counts: (!matches!(rule.kind, Kind::Webhook(_))).then(Counts::default),
-        ..Figures::default()
-    };
-    for number in 0..topics.task_count(rule) {
-        let (_, stored) =
-            Versioned::read(client, rules.tasks_topic(), task_key(rule, number)).await?;
-        let Checkpoint { progress, keys, .. } = stored.unwrap_or_default();
-        figures.keys += keys;
-        figures.counts.get_or_insert_default().add(&progress.counts);
+impl Step {
+    async fn sample(
+        &self,
+        client: &Client,
+        topic: &str,
+        keys: Vec<String>,
+    ) -> Result<Figures, RunError> {
+        let mut lags = match client.groups().lag(&self.group).await {
+            Err(error) if error.code() == Code::Server(ErrorCode::UnknownGroup) => Vec::new(),
+            lags => lags?,
+        };
+        lags.retain(|lag| self.from.contains(&lag.topic));
+        let lag = lags.iter().try_fold(0, |sum, next| Some(next.lag?.saturating_add(sum)));
+        let mut figures = Figures {
+            lag: lag.filter(|_| !lags.is_empty()),
+            offset_sum: lags
+                .iter()
+                .filter_map(|partition| partition.group_offset)
+                .fold(0, u64::wrapping_add),
+            counts: (self.kind != "webhook").then(Counts::default),
+            ..Figures::default()
+        };
+        for key in keys {
+            let (_, stored) = Versioned::read(client, topic.to_owned(), key).await?;
+            let Checkpoint { progress, keys, .. } = stored.unwrap_or_default();
+            figures.keys = figures.keys.saturating_add(keys);
+            figures.counts.get_or_insert_default().add(&progress.counts);
+        }
+        Ok(figures)
     }
-    Ok(figures)
+}
+
+/// The keys in one partition.
+async fn task_keys(client: &Client, topic: &str, partition: u32) -> Result<Vec<String>, RunError> {
+    let (mut keys, mut cursor) = (Vec::new(), None);
+    for _ in 0..KEY_PAGES_MAX {
+        let page = client.list_keys(topic, partition, cursor, 0).await?;
+        keys.extend(page.keys.iter().map(|listed| String::from_utf8_lossy(&listed.key).into()));
+        cursor = page.next;
+        if cursor.is_none() {
+            return Ok(keys);
+        }
+    }
+    Err(RunError::Taken { topic: topic.to_owned(), cause: "it has too many keys".to_owned() })
 }
 
 /// Writes all that could end a label as Mermaid's entities.

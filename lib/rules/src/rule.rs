@@ -114,7 +114,7 @@ impl Rules {
     }
 
     pub(crate) fn tasks_topic(&self) -> String {
-        format!("{}.tasks", self.name)
+        tasks_topic(&self.name)
     }
 
     pub(crate) fn state_topic(&self) -> String {
@@ -213,4 +213,8 @@ fn reaching<'a>(all: impl IntoIterator<Item = &'a Rule>, rule: &'a Rule) -> Vec<
 
 pub(crate) fn rejected_topic(name: &str) -> String {
     format!("{name}.rejected")
+}
+
+pub(crate) fn tasks_topic(name: &str) -> String {
+    format!("{name}.tasks")
 }

@@ -9,7 +9,7 @@
 //! - `member`: consumes in a group, without state on this node.
 //! - `letters`: a group's dead letters; `handler` keeps them for a member.
 //! - `queries`: get, trace, state, history and diff; `event` decodes what they return.
-//! - `sql`: passes statements to `quipu-sql`.
+//! - `rules`: their flow; `sql`: passes statements to `quipu-sql`.
 
 mod append;
 mod atomic;
@@ -21,6 +21,7 @@ mod letters;
 mod member;
 mod queries;
 mod reader;
+mod rules;
 mod session;
 mod sql;
 mod watermarks;

@@ -33,6 +33,7 @@ const TABLE: &[(&str, &str, &str)] = &[
         "read group:g, read topic:t",
     ),
     ("seek", r#"{"topic":"t","to":"0"}"#, "read group:g, read topic:t"),
+    ("measure_rules", "", "read topic:g.tasks"),
     ("list_letters", "", "read topic:g.dead-letters"),
     (
         "retry_letters drop_letters",

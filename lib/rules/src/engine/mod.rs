@@ -235,13 +235,13 @@ impl Engine {
 
 impl Counts {
     pub(crate) fn add(&mut self, other: &Counts) {
-        self.read += other.read;
-        self.emitted += other.emitted;
-        self.late += other.late;
-        self.errors += other.errors;
-        self.undecided += other.undecided;
-        self.expired += other.expired;
-        self.missed += other.missed;
+        self.read = self.read.saturating_add(other.read);
+        self.emitted = self.emitted.saturating_add(other.emitted);
+        self.late = self.late.saturating_add(other.late);
+        self.errors = self.errors.saturating_add(other.errors);
+        self.undecided = self.undecided.saturating_add(other.undecided);
+        self.expired = self.expired.saturating_add(other.expired);
+        self.missed = self.missed.saturating_add(other.missed);
     }
 }
 

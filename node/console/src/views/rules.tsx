@@ -1,11 +1,9 @@
 // The files of rules that have run here, and the flow of one between its topics, with rates and lag.
-// All of it is read from the runners' own topic and groups (docs/formats/rules.md).
 
 import { segment } from "client/encoding";
-import { NotFoundError, type QuipuError, UnavailableError } from "client/errors";
 import { href, type Params } from "../address";
-import { send, useGet, useLoad } from "../api";
-import { compact, count, sum } from "../format";
+import { useGet } from "../api";
+import { compact, count } from "../format";
 import { type Columns, Loaded, Table } from "../table";
 
 interface Rule {
@@ -14,43 +12,30 @@ interface Rule {
   group: string;
   from: string[];
   to: string;
-}
-
-interface Checkpoint {
-  keys: number;
-  counts: Record<"emitted" | "late" | "errors" | "missed", number>;
-}
-
-interface Measured extends Rule {
-  atMs: number;
-  offsets: number;
-  lag?: number;
-  checkpoints: Checkpoint[];
-  readRate?: number;
-  emitRate?: number;
-}
-
-interface GroupJson {
-  members: unknown[];
-  partitions: { topic: string; committed_offset: number | null; lag: number | null }[];
+  read_rate?: number;
+  lag?: number | null;
+  keys?: number;
+  /** A webhook has neither. */
+  emit_rate?: number | null;
+  counts?: Record<"emitted" | "late" | "errors" | "missed", number> | null;
 }
 
 const SUFFIX = ".tasks";
 const BOX = { width: 210, height: 56 };
 const GAP = { x: 56, y: 18 };
 
-const COLUMNS: Columns<Measured> = {
+const COLUMNS: Columns<Rule> = {
   Rule: ({ name, group }) => <a href={href("group", { group })}>{name}</a>,
   Kind: ({ kind, group }) =>
     kind === "webhook" ? <a href={href("letters", { group })}>webhook</a> : kind,
-  "Read/s#": (rule) => compact(rule.readRate),
+  "Read/s#": (rule) => compact(rule.read_rate),
   "Lag#": (rule) => count(rule.lag),
-  "Emitted/s#": (rule) => compact(rule.emitRate),
-  "Emitted#": (rule) => count(total(rule, (it) => it.counts.emitted)),
-  "Late#": (rule) => count(total(rule, (it) => it.counts.late)),
-  "Errors#": (rule) => count(total(rule, (it) => it.counts.errors)),
-  "Missed#": (rule) => count(total(rule, (it) => it.counts.missed)),
-  "Keys with state#": (rule) => count(total(rule, (it) => it.keys)),
+  "Emitted/s#": (rule) => compact(rule.emit_rate),
+  "Emitted#": (rule) => count(rule.counts?.emitted),
+  "Late#": (rule) => count(rule.counts?.late),
+  "Errors#": (rule) => count(rule.counts?.errors),
+  "Missed#": (rule) => count(rule.counts?.missed),
+  "Keys with state#": (rule) => count(rule.counts && rule.keys),
 };
 
 export function Rules({ params: { group } }: { params: Params }) {
@@ -83,17 +68,14 @@ function Files() {
 }
 
 function Flow({ name }: { name: string }) {
-  const flow = useLoad(
-    name,
-    (signal, previous?: Measured[]) => measure(name, signal, previous),
-    2_000,
-  );
-  const runners = useGet<GroupJson>(`/v1/groups/${segment(name)}`, {}, 2_000);
+  const group = `/v1/groups/${segment(name)}`;
+  const flow = useGet<{ rules: Rule[] }>(`${group}/rules`, {}, 1_000);
+  const runners = useGet<{ members: unknown[] }>(group, {}, 2_000);
   return (
     <>
       <h1>Rules of {name}</h1>
       <Loaded of={flow}>
-        {(rules) => (
+        {({ rules }) => (
           <>
             <Graph rules={rules} />
             <section>
@@ -108,8 +90,8 @@ function Flow({ name }: { name: string }) {
 }
 
 /** Each box is one column to the right of the first box that leads to it. */
-function Graph({ rules }: { rules: Measured[] }) {
-  type Box = string | Measured;
+function Graph({ rules }: { rules: Rule[] }) {
+  type Box = string | Rule;
   const edges = rules.flatMap((rule): [Box, Box][] => [
     ...rule.from.map((topic): [Box, Box] => [topic, rule]),
     [rule, rule.to],
@@ -160,7 +142,7 @@ function Graph({ rules }: { rules: Measured[] }) {
               <a href={href("group", { group: box.group })} aria-current="true">
                 <b>{box.name}</b>
                 <small class="dim">
-                  {box.kind} · {compact(box.readRate)}/s · lag {compact(box.lag)}
+                  {box.kind} · {compact(box.read_rate)}/s · lag {compact(box.lag)}
                 </small>
               </a>
             )}
@@ -169,84 +151,4 @@ function Graph({ rules }: { rules: Measured[] }) {
       </svg>
     </section>
   );
-}
-
-async function measure(
-  name: string,
-  signal: AbortSignal,
-  previous?: Measured[],
-): Promise<Measured[]> {
-  const stored = await newestValues(`/v1/topics/${segment(name + SUFFIX)}`, signal);
-  const flow = stored.get(".flow") as { rules: Rule[] } | undefined;
-  if (!flow) throw new Error(`The topic ${name}${SUFFIX} is not one of rules.`);
-  const measured = flow.rules.map(async (rule) => {
-    const group = await send<GroupJson>("GET", `/v1/groups/${segment(rule.group)}`, {
-      signal,
-    }).catch((error: Error) =>
-      error instanceof NotFoundError ? undefined : Promise.reject(error),
-    );
-    const partitions = group?.partitions.filter(({ topic }) => rule.from.includes(topic)) ?? [];
-    const now: Measured = {
-      ...rule,
-      atMs: performance.now(),
-      offsets: sum(partitions.map((it) => it.committed_offset ?? 0)),
-      lag:
-        group && partitions.every(({ lag }) => lag !== null)
-          ? sum(partitions.map((it) => it.lag!))
-          : undefined,
-      checkpoints: [...stored].flatMap(([key, it]) =>
-        key.startsWith(`${rule.name}/`) ? (it as Checkpoint) : [],
-      ),
-    };
-    const last = previous?.find((it) => it.name === rule.name);
-    const rate = (of: (rule: Measured) => number | undefined) =>
-      last && of(now) !== undefined
-        ? (Math.max(0, of(now)! - (of(last) ?? 0)) * 1_000) / (now.atMs - last.atMs)
-        : undefined;
-    const emitRate = rate((it) => total(it, ({ counts }) => counts.emitted));
-    return { ...now, readRate: rate((it) => it.offsets), emitRate };
-  });
-  return Promise.all(measured);
-}
-
-/** The data of each key's newest event. */
-async function newestValues(topic: string, signal: AbortSignal): Promise<Map<string, unknown>> {
-  const values = new Map<string, unknown>();
-  const read = async ({ key, version }: { key: string; version: number }): Promise<void> => {
-    const query = { key_base64: btoa(key), after: version - 1 };
-    const page = await send<{ events: { data: unknown }[] }>("GET", `${topic}/keys/-/events`, {
-      query,
-      signal,
-    })
-      // A compaction has removed that version since it was listed.
-      .catch((error: QuipuError) =>
-        error.code === "OFFSET_OUT_OF_RANGE" ? undefined : Promise.reject(error),
-      );
-    if (!page)
-      throw new UnavailableError({
-        code: "COMPACTED",
-        detail: "reading again",
-        outcome: "definite",
-        retriable: true,
-      });
-    values.set(key, page.events.at(-1)?.data);
-  };
-  let cursor: string | undefined;
-  do {
-    const list = await send<{ keys: { key: string; version: number }[]; cursor: string | null }>(
-      "GET",
-      `${topic}/keys`,
-      { query: { cursor }, signal },
-    );
-    await Promise.all(
-      list.keys.filter(({ key }) => key === ".flow" || key.includes("/")).map(read),
-    );
-    cursor = list.cursor ?? undefined;
-  } while (cursor);
-  return values;
-}
-
-/** A webhook has no checkpoints, and so no totals. */
-function total({ checkpoints }: Measured, of: (checkpoint: Checkpoint) => number) {
-  return checkpoints.length ? sum(checkpoints.map(of)) : undefined;
 }

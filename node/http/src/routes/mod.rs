@@ -14,6 +14,7 @@ mod integrity;
 mod keys;
 mod letters;
 mod read;
+mod rules;
 mod search;
 mod sql;
 mod state;
@@ -44,6 +45,7 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(groups::list_groups))
         .routes(routes!(groups::describe_group, groups::delete_group))
         .routes(routes!(groups::seek))
+        .routes(routes!(rules::measure_rules))
         .routes(routes!(letters::list_letters))
         .routes(routes!(letters::retry_letters))
         .routes(routes!(letters::drop_letters))
