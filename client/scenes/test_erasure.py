@@ -96,6 +96,23 @@ def test_a_running_handler_writes_no_letter_of_an_erased_event_and_goes_on_with_
     assert keys_in(cluster, f"{topic}.dead-letters", topic) == []
 
 
+@pytest.mark.parametrize("flags", [["--now"], []])
+def test_the_erasure_of_a_late_copy_hurries_if_that_of_its_original_does(cluster, flags):
+    topic = cluster.topic(1)
+    append(cluster, topic, "ada", 1)
+    fail(cluster, topic)
+    erase(cluster, topic, "ada", *flags)
+    # As the writer of a letter does, if its write has overtaken the erasure.
+    late = erase(cluster, f"{topic}.dead-letters", f"{topic}/0:1")["id"]
+    erase(cluster, cluster.topic(1), "bob", "--now")
+
+    def is_done():
+        erasures = cluster.call("GET", "integrity")["erasures"]
+        return any(it["done_ms"] for it in erasures if it["id"] == late)
+
+    assert until(is_done) if flags else not is_done()
+
+
 @pytest.mark.parametrize("is_running", [True, False])
 def test_a_rule_forgets_the_key_and_begins_it_anew(cluster, is_running):
     topic = cluster.topic(1)

@@ -55,10 +55,14 @@ class Operator:
         for topic in (0, 1):
             until(lambda topic=topic: self.has_handled_all(topic))
         self.erase(0)
-        until(
-            lambda: all(it["done_ms"] for it in self.cluster.call("GET", "integrity")["erasures"])
-        )
+        try:
+            until(lambda: not self.open_erasures())
+        except AssertionError as error:
+            raise AssertionError(f"erasures are not complete: {self.open_erasures()}") from error
         self.note_copies(is_after_erasures=True)
+
+    def open_erasures(self):
+        return [it for it in self.cluster.call("GET", "integrity")["erasures"] if not it["done_ms"]]
 
     @contextmanager
     def handlers(self):

@@ -16,11 +16,14 @@ use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::topics::settings::{Owner, alter_in};
 use crate::{ApiResult, RequestContext, names, route};
+use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 
 /// An erasure's answer has at most so many sentences about what it can't reach, and one with the
 /// count of the others.
 const UNREACHED_MAX: usize = 20;
+/// A writer that has seen an open erasure erases its late copy within this time.
+const LATE_COPY_WITHIN_MS: u64 = 60_000;
 
 /// Adds to a topic's `copies.of`. That can lock its readers out, so the permission `write` is
 /// enough only for the topics of handlers and rules.
@@ -104,6 +107,29 @@ pub(super) fn unreached(
     let count = shown.len().saturating_sub(UNREACHED_MAX) + hidden.difference(&shown).count();
     let more = format!("{count} more, beyond this list or in topics that you may not describe");
     shown.into_iter().take(UNREACHED_MAX).chain((count > 0).then_some(more)).collect()
+}
+
+/// Whether an erasure in `topic` may be that of a late copy, whose original is erased in a hurry.
+/// The copy must not stay in the files for longer, and its writer can't know of the hurry.
+pub(super) async fn follows_hurry(
+    node: &ClusterNode,
+    topic: &TopicName,
+    deadline: Instant,
+) -> ApiResult<bool> {
+    let Some(record) = node.metadata().topics().get(topic).cloned() else { return Ok(false) };
+    if record.config.origins().next().is_none() {
+        return Ok(false);
+    }
+    // The writer may have learned of that erasure from another node.
+    let metadata = route::fresh_metadata(node, deadline).await?;
+    let now_ms = node.clock().now_ms();
+    let hurried = metadata.erasures().values().filter(|erasure| {
+        erasure.request.within_ms == 0
+            && erasure.done_ms.is_none_or(|ms| now_ms.abs_diff(ms) < LATE_COPY_WITHIN_MS)
+    });
+    let topics = BTreeSet::from_iter(hurried.map(|erasure| &erasure.request.topic));
+    let mut names = topics.into_iter().flat_map(|topic| metadata.erased_names(topic));
+    Ok(names.any(|name| record.config.origins().any(|origin| origin == name)))
 }
 
 /// Whether handlers or runners of rules keep their copies in a topic of this name.

@@ -54,7 +54,7 @@ pub async fn erase(
         let arrived = Instant::now();
         let deadline = arrived + limits::CALL_WITHIN;
         let metadata = metadata_with(&node, &topic, deadline).await?;
-        let now = request.now;
+        let now = request.now || copies::follows_hurry(&node, &topic, deadline).await?;
         let mut eraser =
             Eraser { ctx, node, metadata, requested_ms, now, deadline, arrived, timeout };
         eraser.run(&topic, &request.key).await
