@@ -17,7 +17,7 @@ use quipu_event::{Attribute, Event};
 
 use crate::error::Converted as _;
 use crate::session::{Session, Topic, concurrently};
-use node_partition::Partition;
+use node_core::topic_config::Partitioner;
 use node_runtime::env::random_uuid;
 use node_service::ApiResult;
 use node_service::access::Meter;
@@ -220,7 +220,7 @@ pub(crate) fn place(topic: &Topic, records: &mut [AppendRecord], fingerprint: u1
         }
         // Records without a key stay together, and so in order, unless their ids decide.
         let by = key.or(id.as_deref().filter(|_| config.events.ids_unique)).unwrap_or(&fingerprint);
-        let partition = Partition::of_key(config.partitioner, by, topic.partition_count());
+        let partition = Partitioner::partition_of(config.partitioner, by, topic.partition_count());
         Placed { id, partition, offset: None, is_duplicate: false }
     });
     placed.collect()

@@ -24,7 +24,7 @@ use node_runtime::limits;
 use node_service::acceptor::PeerNetwork;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
-use node_service::{ApiResult, ConcurrencyLimit, RequestContext, names, route};
+use node_service::{ApiResult, ConcurrencyLimit, RequestContext, names};
 
 /// What the sessions of a node share. It opens no connection before the first session.
 pub struct Gateway {
@@ -100,7 +100,7 @@ impl Gateway {
     }
 
     pub async fn session(self: &Arc<Self>, ctx: Arc<RequestContext>) -> ApiResult<Session> {
-        ctx.cluster_node()?;
+        ctx.local_node()?;
         let client = self.client.get_or_try_init(|| self.connect(&ctx)).await?;
         let login = login_by(ctx.forwarded_token()).client_id(ctx.client_id());
         Ok(Session { client: client.with_login(&login).converted()?, ctx, gateway: self.clone() })
@@ -126,7 +126,7 @@ impl Session {
     pub async fn topic(&self, operation: Operation, name: &str) -> ApiResult<Topic> {
         let name = names::topic(name)?;
         self.ctx.allow(operation, access::topic(&name))?;
-        let node = self.ctx.cluster_node()?;
+        let node = self.ctx.local_node()?;
         let mut metadata = node.metadata();
         if !metadata.topics().contains_key(&name) {
             metadata = self.fresh_metadata().await?;
@@ -150,8 +150,8 @@ impl Session {
 
     /// Metadata with every change that was acknowledged before the call.
     pub(crate) async fn fresh_metadata(&self) -> ApiResult<Arc<MetadataState>> {
-        let node = self.ctx.cluster_node()?;
-        route::fresh_metadata(&node, Instant::now() + limits::CALL_WITHIN).await
+        let node = self.ctx.local_node()?;
+        node.fresh_metadata(Instant::now() + limits::CALL_WITHIN).await
     }
 
     /// The node's time, from which relative times count.

@@ -104,7 +104,7 @@ impl Session {
         };
         let mut connection = Connection(BufReader::new(stream));
         connection.send(b"", &[&VERSION, &b"user\0"[..], user.as_bytes(), b"\0\0"]).await?;
-        let own_cluster = format!("quipu.cluster_id\0{}\0", self.ctx.cluster_node()?.cluster_id());
+        let own_cluster = format!("quipu.cluster_id\0{}\0", self.ctx.local_node()?.cluster_id());
         let mut is_of_own_cluster = false;
         loop {
             match connection.receive().await? {

@@ -25,7 +25,7 @@ pub(super) async fn follow(
     request: &v1::FollowRequest,
 ) -> Result<Following, ApiError> {
     let begun = async {
-        ctx.cluster_node()?;
+        ctx.local_node()?;
         let FollowOptions { partition, offset, bytes_max, level } = convert::follow(request)?;
         let permit = ctx.streams.take()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;

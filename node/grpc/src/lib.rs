@@ -11,8 +11,8 @@
 //!   `queries`, `admin` or `access`. They use `convert` for messages and `status` for errors.
 //! - `delivery`: holds a read's memory until the response is sent. `date_header` adds the date.
 //!
-//! `peer_server` and `peer_access` serve other nodes; `health` and `reflection` serve generic
-//! tools. This file registers the public services with their message size limits.
+//! `peer_server` serves other nodes; `health` and `reflection` serve generic tools.
+//! This file registers the public services with their message size limits.
 //!
 //! Every call has a deadline: its own, or [`limits::CALL_WITHIN`]. Streams end when the client
 //! disconnects or the node stops.
@@ -33,7 +33,6 @@ mod health;
 mod keys;
 mod log;
 mod login;
-mod peer_access;
 mod peer_server;
 mod queries;
 mod read_stream;

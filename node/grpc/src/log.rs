@@ -144,7 +144,7 @@ pub(super) async fn list_offsets(
 fn begin_stream<T>(request: &Request<T>) -> Result<(Arc<RequestContext>, Permit), Status> {
     let ctx = context_of(request);
     let permit =
-        ctx.cluster_node().and_then(|_| ctx.streams.take()).map_err(ApiError::into_status)?;
+        ctx.local_node().and_then(|_| ctx.streams.take()).map_err(ApiError::into_status)?;
     Ok((ctx, permit))
 }
 

@@ -1,5 +1,10 @@
 //! The services between nodes. Calls name the cluster, group and replica that they are meant for. A
 //! mismatch is rejected, so a node at a reused address is never mistaken for another.
+//!
+//! They are no client protocol, so they alone in this crate use the layers below `node_service`.
+
+mod access;
+mod transactions;
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,15 +18,20 @@ use quipu_proto::peer::v1::raft_request::Kind;
 use quipu_proto::v1::NodeLatency;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
 
-use node_raft::peer::{LABEL_HELD, NOT_LEADER, PURGED, UNREADABLE, cluster_report};
+use self::access::PeerAccessService;
+use self::transactions::PeerTransactionsService;
+use crate::login::for_nodes;
+use node_raft::peer::{LABEL_HELD, NOT_LEADER, NodeCheck, PURGED, UNREADABLE, cluster_report};
 use node_raft::{RaftGroupError, ServeError};
 use node_replica::bootstrap::{BootstrapError, ClusterBootstrap};
 use node_replica::cluster_node::{ClusterNode, Replica, decode_position_queries, encode_positions};
 use node_runtime::env::in_place;
 use node_runtime::limits;
+use node_service::RequestContext;
 
 type Answer<T> = Result<Response<T>, Status>;
 type Responses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -35,6 +45,35 @@ pub(crate) struct RaftServer {
     bootstrap: Arc<ClusterBootstrap>,
     /// Cancelled when the node stops.
     stop: CancellationToken,
+}
+
+/// Adds the services between nodes.
+pub(crate) fn add_to(
+    routes: Routes,
+    ctx: &Arc<RequestContext>,
+    stop: &CancellationToken,
+) -> Routes {
+    let (peer, raft) = PeerServer::services(&ctx.bootstrap, stop);
+    let access = pb::warden_server::WardenServer::new(PeerAccessService(ctx.clone()));
+    let transactions = PeerTransactionsService(ctx.bootstrap.clone());
+    let transactions = pb::transactions_server::TransactionsServer::new(transactions)
+        .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
+    routes
+        .add_service(for_nodes(ctx, peer))
+        .add_service(for_nodes(ctx, raft))
+        .add_service(for_nodes(ctx, transactions))
+        .add_service(for_nodes(ctx, access))
+}
+
+/// The layer that refuses calls which are meant for another node.
+pub(crate) fn node_check(ctx: &RequestContext) -> NodeCheck {
+    // Weak: connections may outlive the node, and must not keep its store open.
+    let formed = Arc::downgrade(&ctx.bootstrap);
+    NodeCheck::new(ctx.node_ctx.me, move || {
+        formed
+            .upgrade()
+            .is_none_or(|bootstrap| bootstrap.cluster_node().is_some() || bootstrap.resumes())
+    })
 }
 
 fn bootstrap_status(failure: &BootstrapError) -> Status {
@@ -61,7 +100,7 @@ fn serve_status(failure: &ServeError) -> Status {
     }
 }
 
-pub(crate) fn cluster_node(
+fn cluster_node(
     bootstrap: &ClusterBootstrap,
     cluster_id: &[u8],
 ) -> Result<Arc<ClusterNode>, Status> {

@@ -4,18 +4,11 @@ use std::io;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use quipu_proto::peer::v1::transactions_server::TransactionsServer;
-use quipu_proto::peer::v1::warden_server::WardenServer;
 use tokio_util::sync::CancellationToken;
 
 use super::connection::Connection;
-use super::login::for_nodes;
-use super::peer_access::PeerAccessService;
-use super::services;
-use crate::peer_server::PeerServer;
-use crate::transactions::PeerTransactionsService;
+use super::{peer_server, services};
 use node_gateway::Gateway;
-use node_raft::peer::NodeCheck;
 use node_runtime::env::Listener;
 use node_runtime::limits;
 use node_service::RequestContext;
@@ -28,32 +21,15 @@ pub fn serve(
     gateway: Arc<Gateway>,
     stop: CancellationToken,
 ) {
-    let bootstrap = &ctx.bootstrap;
-    let (peer, raft) = PeerServer::services(bootstrap, &stop);
-    let clock = ctx.clock();
-    let peer_access = WardenServer::new(PeerAccessService(ctx.clone()));
-    let transactions = TransactionsServer::new(PeerTransactionsService(bootstrap.clone()))
-        .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX);
-    let routes = services(ctx.clone(), gateway)
-        .add_service(for_nodes(&ctx, peer))
-        .add_service(for_nodes(&ctx, raft))
-        .add_service(for_nodes(&ctx, transactions))
-        .add_service(for_nodes(&ctx, peer_access));
-    // Weak: connections may outlive the node, and must not keep its store open.
-    let formed = Arc::downgrade(bootstrap);
-    let has_cluster = move || {
-        formed
-            .upgrade()
-            .is_none_or(|bootstrap| bootstrap.cluster_node().is_some() || bootstrap.resumes())
-    };
+    let routes = peer_server::add_to(services(ctx.clone(), gateway), &ctx, &stop);
     let server = tonic::transport::Server::builder()
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
         .max_frame_size(limits::FRAME_BYTES_MAX)
         .http2_keepalive_interval(Some(limits::KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(limits::KEEP_ALIVE_TIMEOUT))
-        .layer(crate::date_header::layer(clock))
-        .layer(NodeCheck::new(ctx.node_ctx.me, has_cluster))
+        .layer(crate::date_header::layer(ctx.clock()))
+        .layer(peer_server::node_check(&ctx))
         .add_routes(routes);
     let cut = CancellationToken::new();
     let cut_off = cut.clone();

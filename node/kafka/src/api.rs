@@ -194,7 +194,7 @@ pub(super) fn read(host: Arc<str>, message: Bytes) -> Result<Read, RequestError>
 /// Answers ApiVersions. The finalized feature makes clients use the second part of KIP-890.
 pub(super) fn versions(ctx: &RequestContext, request: &Request) -> Option<BytesMut> {
     let mut response = api_versions(0);
-    let level = ctx.cluster_node().map_or(FeatureLevel::FIRST, |node| node.metadata().level());
+    let level = ctx.local_node().map_or(FeatureLevel::FIRST, |node| node.metadata().level());
     if request.version >= 3 && level >= FeatureLevel::TRANSACTIONS {
         let name = || "transaction.version".into();
         let supported = SupportedFeatureKey::default().with_min_version(1).with_max_version(2);

@@ -126,7 +126,7 @@ fn assignor_of(ctx: &RequestContext, name: &str) -> ApiResult<Assignor> {
     let level = FeatureLevel::KAFKA_OFFSETS;
     let reason = match name {
         UNIFORM => return Ok(Assignor::Uniform),
-        RANGE if ctx.cluster_node()?.metadata().level() >= level => return Ok(Assignor::Range),
+        RANGE if ctx.local_node()?.metadata().level() >= level => return Ok(Assignor::Range),
         RANGE => format!("it needs feature level {level}; run `quipu upgrade finalize`"),
         _ => format!("there are only {UNIFORM} and {RANGE}"),
     };

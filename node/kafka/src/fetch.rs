@@ -33,11 +33,11 @@ use super::follower_fetch::Reader;
 use super::read_ahead::{FetchPosition, ReadAhead};
 use super::read_replica::ReadReplica;
 use super::{errors, follower_fetch, read_replica};
-use node_partition::Partition;
 use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::access::{self, Meter, Operation};
 use node_service::error::ApiError;
+use node_service::local::LocalReplica;
 use node_service::names::TopicPartition;
 use node_service::read::{self, Fetch, Fetched, Isolation, Level, Reservation};
 
@@ -66,7 +66,7 @@ struct FetchState<'a> {
 
 /// A replica's state when it was read, so that the fetch can wait for a change.
 struct ObservedReplica {
-    partition: Arc<Partition>,
+    partition: LocalReplica,
     high_watermark: u64,
     was_leader: bool,
     /// Whether offsets were read, but the consumer gets no record of them.
@@ -308,17 +308,17 @@ async fn read(
     let ctx = reading.ctx;
     ctx.allow(Operation::Read, access::topic(&name.topic))
         .map_err(|error| errors::of_read(&error))?;
-    let cluster_node = ctx.cluster_node().map_err(|api_error| errors::of_read(&api_error))?;
+    let local_node = ctx.local_node().map_err(|api_error| errors::of_read(&api_error))?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
     let epoch = requested.current_leader_epoch;
     let offset =
         u64::try_from(requested.fetch_offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
     let ReadReplica { partition, epochs, level, .. } = match &reading.rack {
-        None => read_replica::find(&cluster_node, name, epoch, deadline).await?,
+        None => read_replica::find(&local_node, name, epoch, deadline).await?,
         Some(rack) => {
             let reader = Reader { rack, offset, listener: ctx.listener };
             let (local, nearer) =
-                follower_fetch::find(&cluster_node, name, epoch, reader, deadline).await?;
+                follower_fetch::find(&local_node, name, epoch, reader, deadline).await?;
             if let Some(nearer) = nearer {
                 let view = local.partition.view();
                 let (log_start, high_watermark) = (view.log_start, view.high_watermark);
@@ -366,7 +366,7 @@ async fn read(
         && !gaps::skip(reading, &fetch, &mut fetched, memory_bytes).boxed().await?;
     let renames = |topic: &TopicRecord| topic.config.renames_stored_conditions();
     if !fetched.record_set.is_empty()
-        && cluster_node.metadata().topics().get(&name.topic).is_some_and(renames)
+        && local_node.metadata().topics().get(&name.topic).is_some_and(renames)
     {
         conditions::rename(&mut fetched).boxed().await;
     }
@@ -378,7 +378,7 @@ async fn read(
 /// Reads the only partition of a request, with read-ahead.
 async fn read_sequentially(
     reading: &mut FetchState<'_>,
-    partition: &Partition,
+    partition: &LocalReplica,
     fetch: &Fetch,
 ) -> Result<Fetched, ResponseError> {
     let ctx = reading.ctx;
@@ -435,7 +435,7 @@ async fn changed(ctx: &RequestContext, observed: &[ObservedReplica], until: Inst
     let mut changes = vec![tokio::time::sleep_until(until).boxed()];
     changes.push(ctx.node_ctx.stop.cancelled().boxed());
     for ObservedReplica { partition, high_watermark, was_leader, .. } in observed {
-        changes.push(partition.changed(*high_watermark, *was_leader).boxed());
+        changes.push(partition.changed(*high_watermark, *was_leader));
     }
     drop(select_all(changes).await);
 }

@@ -9,11 +9,8 @@ use tokio::time::Instant;
 
 use super::read_replica::{self, ReadReplica};
 use super::{errors, metadata};
-use node_partition::Partition;
-use node_raft::Role;
-use node_replica::cluster_node::ClusterNode;
+use node_service::local::{LocalNode, LocalReplica, Role};
 use node_service::names::TopicPartition;
-use node_service::route;
 
 /// A consumer's rack and fetch offset.
 #[derive(Debug, Clone, Copy)]
@@ -26,31 +23,31 @@ pub(super) struct Reader<'a> {
 
 /// Returns the local replica, and the consumer's preferred read replica if it should be redirected.
 pub(super) async fn find(
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     name: &TopicPartition,
     epoch: i32,
     reader: Reader<'_>,
     deadline: Instant,
 ) -> Result<(ReadReplica, Option<BrokerId>), ResponseError> {
-    let partition = route::partition(cluster_node, name, deadline).await;
+    let partition = local_node.replica(name, deadline).await;
     let partition = partition.map_err(|error| errors::of_read(&error))?;
-    let leads = match partition.raft().role() {
+    let leads = match partition.role() {
         Role::Leader | Role::Stopped => true,
         Role::Follower if !partition.is_far_behind() => false,
         Role::Follower | Role::Candidate | Role::Learner => {
             return Err(ResponseError::NotLeaderOrFollower);
         }
     };
-    let local = read_replica::in_epoch(cluster_node, name, partition, epoch)?;
-    let nearer = if leads { nearer(cluster_node, &local.partition, reader).await } else { None };
+    let local = read_replica::in_epoch(local_node, name, partition, epoch)?;
+    let nearer = if leads { nearer(local_node, &local.partition, reader).await } else { None };
     Ok((local, nearer))
 }
 
 /// Finds another node in the consumer's rack whose replica has the entry at the fetch offset.
 /// Returns `None` if this node is in that rack itself.
 async fn nearer(
-    cluster_node: &ClusterNode,
-    partition: &Partition,
+    local_node: &LocalNode,
+    partition: &LocalReplica,
     reader: Reader<'_>,
 ) -> Option<BrokerId> {
     // Only the leader can tell a consumer that its offset is out of range.
@@ -58,9 +55,9 @@ async fn nearer(
     if !(view.log_start..=view.high_watermark).contains(&reader.offset) {
         return None;
     }
-    let metadata = cluster_node.metadata();
+    let metadata = local_node.metadata();
     let rack_of = |node| metadata.nodes().get(&node)?.rack.as_ref();
-    if rack_of(cluster_node.me()) == Some(reader.rack) {
+    if rack_of(local_node.me()) == Some(reader.rack) {
         return None;
     }
     let replicas = &metadata.groups().get(&partition.group())?.replicas;
@@ -69,12 +66,9 @@ async fn nearer(
     if near.is_empty() {
         return None;
     }
-    let next = partition.entry_at(reader.offset).await?;
-    let matched = partition.raft().status().matched;
-    near.into_iter().find_map(|replica| {
-        let has = matched.get(&replica.id).copied().flatten()?;
+    let followers = partition.followers_with(reader.offset).await;
+    near.into_iter().filter(|replica| followers.contains(&replica.id)).find_map(|replica| {
         let node = metadata.nodes().get(&replica.node)?;
-        let broker = metadata::broker(cluster_node, replica.node, node, reader.listener)?;
-        (has >= next).then_some(broker.node_id)
+        Some(metadata::broker(local_node, replica.node, node, reader.listener)?.node_id)
     })
 }

@@ -24,8 +24,8 @@ use quipu_proto::v1::ErrorCode;
 use super::authorized;
 use super::classic_protocol::text;
 use super::groups::{ResponseSize, allowed_partitions, code_of, distinct};
-use node_replica::cluster_node::LeaderClassicGroup;
 use node_service::access::{Operation, Resource};
+use node_service::groups::LeaderClassicGroup;
 use node_service::groups::{self, DeleteOffsetsRequest};
 use node_service::{RequestContext, names};
 

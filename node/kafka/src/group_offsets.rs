@@ -27,7 +27,7 @@ use node_service::access::{self, Operation};
 use node_service::error::ApiError;
 use node_service::groups::{self, ClassicCommit, ClassicGroupError};
 use node_service::names::TopicPartition;
-use node_service::transactions::{TransactionalWrite, check_level};
+use node_service::transactions::TransactionalWrite;
 use node_service::{ApiResult, RequestContext, names};
 
 /// The key types of FindCoordinator.
@@ -110,7 +110,7 @@ async fn offsets_of(
     request: &OffsetCommitRequest,
 ) -> Result<Vec<Result<OffsetCommit, i16>>, ApiError> {
     ctx.allow_reading(&names::group(&request.group_id)?, [])?;
-    let level = ctx.cluster_node()?.metadata().level();
+    let level = ctx.local_node()?.metadata().level();
     let named = request.topics.iter().map(|topic| {
         (
             &topic.name,
@@ -158,8 +158,8 @@ pub(super) async fn find_coordinator(
     let keys = if version >= FINDS_MANY { request.coordinator_keys } else { vec![request.key] };
     let deadline = Instant::now() + limits::KAFKA_COORDINATOR_WITHIN;
     // Of a producer's first requests, only this one's response has room for the reason.
-    let level = match ctx.cluster_node() {
-        Ok(node) if request.key_type == KEY_OF_TRANSACTION => check_level(&node).await,
+    let level = match ctx.local_node() {
+        Ok(node) if request.key_type == KEY_OF_TRANSACTION => node.check_transactions().await,
         _ => Ok(()),
     };
     let unsupported = level.err().filter(|error| !error.retriable());
@@ -215,26 +215,26 @@ async fn coordinator_by(ctx: &RequestContext, key_type: i8, key: &str, deadline:
 
 /// Returns the node that leads the group's coordinator.
 fn coordinator(ctx: &RequestContext, key_type: i8, key: &str) -> Found {
-    let cluster_node = ctx.cluster_node().map_err(refused)?;
+    let local_node = ctx.local_node().map_err(refused)?;
     let coordinator = if key_type == KEY_OF_GROUP {
         let group = names::group(key).map_err(refused)?;
         ctx.allow(Operation::Describe, access::group(&group)).map_err(refused)?;
-        cluster_node.coordinators().coordinator_of(&group)
+        local_node.group_coordinator(&group)
     } else {
         // librdkafka silently retries all but this error.
         let invalid =
             |error: ApiError| (ResponseError::TransactionalIdAuthorizationFailed, error.message);
         let id = names::transactional_id(key).map_err(invalid)?;
         ctx.allow(Operation::Describe, access::transactional_id(&id)).map_err(refused)?;
-        cluster_node.coordinators().transaction_coordinator(&Owner::Kafka(id))
+        local_node.transaction_coordinator(&Owner::Kafka(id))
     };
     let later = || (ResponseError::CoordinatorNotAvailable, "no node leads it now".to_owned());
     let coordinator = coordinator.ok_or_else(later)?;
-    let (leader, _) = cluster_node.live_leader_of(coordinator).ok_or_else(later)?;
-    let metadata = cluster_node.metadata();
+    let (leader, _) = local_node.live_leader_of(coordinator).ok_or_else(later)?;
+    let metadata = local_node.metadata();
     let node = metadata.nodes().get(&leader.node).ok_or_else(later)?;
     let broker =
-        metadata::broker(&cluster_node, leader.node, node, ctx.listener).ok_or_else(later)?;
+        metadata::broker(&local_node, leader.node, node, ctx.listener).ok_or_else(later)?;
     Ok((broker.node_id, broker.host, broker.port))
 }
 

@@ -16,7 +16,7 @@ use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
 use node_service::names::TopicPartition;
-use node_service::{RequestContext, names, route};
+use node_service::{RequestContext, names};
 
 /// The client id and address of a request's sender, as shown in group descriptions.
 pub(super) struct Sender {
@@ -175,7 +175,7 @@ pub(super) async fn allowed_partitions(
     operation: Operation,
     topics: &[(&TopicName, Vec<i32>)],
 ) -> Result<Vec<Result<TopicPartition, i16>>, ApiError> {
-    let cluster_node = ctx.cluster_node()?;
+    let local_node = ctx.local_node()?;
     let count: usize = topics.iter().map(|(_, numbers)| numbers.len()).sum();
     if count > COMMIT_OFFSETS_MAX {
         let message = format!("offsets: a request has at most {COMMIT_OFFSETS_MAX}, not {count}");
@@ -193,13 +193,13 @@ pub(super) async fn allowed_partitions(
             Ok(TopicPartition { topic, number: u32::try_from(*number).map_err(|_| unknown)? })
         }));
     }
-    let mut metadata = cluster_node.metadata();
+    let mut metadata = local_node.metadata();
     let mut missing = unknown;
     let is_missing = |partition: &TopicPartition| {
         metadata.partition_group(&partition.topic, partition.number).is_none()
     };
     if partitions.iter().flatten().any(is_missing) {
-        match route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await {
+        match local_node.fresh_metadata(Instant::now() + limits::CALL_WITHIN).await {
             Ok(fresh) => metadata = fresh,
             Err(error) => missing = code_of(error),
         }

@@ -64,7 +64,7 @@ async fn accept(listeners: Vec<Listener>, ctx: Arc<RequestContext>) {
 
 /// Checks the feature level from which the metadata has the nodes' addresses for this listener.
 fn ready(ctx: &RequestContext) -> Result<(), String> {
-    let level = ctx.cluster_node().map_err(|error| error.message)?.metadata().level();
+    let level = ctx.local_node().map_err(|error| error.message)?.metadata().level();
     let needed = if ctx.listener == 0 { FeatureLevel::KAFKA } else { FeatureLevel::LISTENERS };
     if level >= needed {
         Ok(())

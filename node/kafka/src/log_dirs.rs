@@ -9,9 +9,9 @@ use node_core::metadata::TopicRecord;
 
 use super::admin::distinct_partitions;
 use super::errors;
-use node_replica::cluster_node::ClusterNode;
 use node_service::RequestContext;
 use node_service::access::{self, Operation, Resource};
+use node_service::local::LocalNode;
 
 pub(super) fn describe(
     ctx: &RequestContext,
@@ -19,12 +19,12 @@ pub(super) fn describe(
 ) -> DescribeLogDirsResponse {
     let response = DescribeLogDirsResponse::default();
     let allowed = ctx.allow(Operation::Describe, Resource::CLUSTER);
-    let (cluster_node, is_visible) =
-        match allowed.and_then(|()| Ok((ctx.cluster_node()?, ctx.visibility_filter()?))) {
+    let (local_node, is_visible) =
+        match allowed.and_then(|()| Ok((ctx.local_node()?, ctx.visibility_filter()?))) {
             Ok(both) => both,
             Err(error) => return response.with_error_code(errors::of(&error).code()),
         };
-    let metadata = cluster_node.metadata();
+    let metadata = local_node.metadata();
     let wanted = request.topics.map(|topics| {
         distinct_partitions(topics.into_iter().map(|topic| (topic.topic, topic.partitions)))
     });
@@ -32,8 +32,8 @@ pub(super) fn describe(
     for (valid, topic) in metadata.topics() {
         let name = TopicName(StrBytes::from_string(valid.to_string()));
         let partitions = match wanted.as_ref().map(|wanted| wanted.get(&name)) {
-            None => here(&cluster_node, topic, |_| true),
-            Some(Some(numbers)) => here(&cluster_node, topic, |number| numbers.contains(&number)),
+            None => here(&local_node, topic, |_| true),
+            Some(Some(numbers)) => here(&local_node, topic, |number| numbers.contains(&number)),
             Some(None) => continue,
         };
         if !partitions.is_empty() && is_visible(access::topic(valid)) {
@@ -53,13 +53,13 @@ pub(super) fn describe(
 
 /// Describes the topic's partitions of which this node has a replica.
 fn here(
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     topic: &TopicRecord,
     is_wanted: impl Fn(i32) -> bool,
 ) -> Vec<DescribeLogDirsPartition> {
     let partitions = (0..).zip(&topic.partitions).filter(|(number, _)| is_wanted(*number));
     let here = partitions.filter_map(|(number, group)| {
-        let partition = cluster_node.registry().partition(*group)?;
+        let partition = local_node.open_replica(*group)?;
         let described = DescribeLogDirsPartition::default().with_partition_index(number);
         Some(described.with_partition_size(signed(partition.view().bytes_kept)))
     });

@@ -20,11 +20,11 @@ use uuid::Uuid;
 
 use super::epochs::Epochs;
 use super::{authorized, topics};
-use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 use node_service::access::{self, Operation, Resource};
 use node_service::error::ApiError;
-use node_service::{RequestContext, listeners, names, route};
+use node_service::local::LocalNode;
+use node_service::{RequestContext, listeners, names};
 
 /// A topic from the metadata, or an error.
 type Found<'a> = Result<(&'a node_core::ids::TopicName, &'a TopicRecord), ResponseError>;
@@ -36,16 +36,16 @@ pub(super) async fn answer(
     version: i16,
 ) -> MetadataResponse {
     let response = MetadataResponse::default().with_controller_id(BrokerId(-1));
-    let Ok(cluster_node) = ctx.cluster_node() else { return response };
+    let Ok(local_node) = ctx.local_node() else { return response };
     // In version 0, an empty list means all topics.
     let wanted = request.topics.filter(|topics| version > 0 || !topics.is_empty()).map(distinct);
     let may_create = request.allow_auto_topic_creation;
     let metadata = match &wanted {
-        Some(topics) => with_topics(&cluster_node, topics).await,
-        None => newest(&cluster_node).await,
+        Some(topics) => with_topics(&local_node, topics).await,
+        None => newest(&local_node).await,
     };
     let metadata = match &wanted {
-        Some(topics) if may_create => with_new(ctx, &cluster_node, metadata, topics).await,
+        Some(topics) if may_create => with_new(ctx, &local_node, metadata, topics).await,
         _ => metadata,
     };
     let Ok(is_visible) = ctx.visibility_filter() else { return response };
@@ -67,7 +67,7 @@ pub(super) async fn answer(
             Ok((name, topic)) => {
                 let is_requested = request.include_topic_authorized_operations;
                 let operations = authorized::operations(ctx, is_requested, access::topic(name));
-                describe(&cluster_node, &metadata, name, topic, ctx.listener)
+                describe(&local_node, &metadata, name, topic, ctx.listener)
                     .with_topic_authorized_operations(operations)
             }
             Err((requested, error)) => MetadataResponseTopic::default()
@@ -85,7 +85,7 @@ pub(super) async fn answer(
         // missing from them.
         let brokers = metadata
             .members()
-            .filter_map(|(uuid, node)| broker(&cluster_node, uuid, node, ctx.listener));
+            .filter_map(|(uuid, node)| broker(&local_node, uuid, node, ctx.listener));
         let (brokers, topics): (Vec<_>, Vec<_>) = (brokers.collect(), describe_topics());
         if !topics.iter().any(is_electing) || Instant::now() >= deadline {
             break (brokers, topics);
@@ -103,9 +103,9 @@ pub(super) async fn answer(
             Resource::CLUSTER,
         ))
         .with_brokers(brokers)
-        .with_cluster_id(Some(StrBytes::from_string(cluster_node.cluster_id().to_string())))
+        .with_cluster_id(Some(StrBytes::from_string(local_node.cluster_id().to_string())))
         // Every node names itself as the controller, since it forwards what it can't do itself.
-        .with_controller_id(broker_id(cluster_node.label().0))
+        .with_controller_id(broker_id(local_node.label().0))
         .with_topics(without_ids(topics, version))
 }
 
@@ -135,13 +135,13 @@ pub(super) fn broker_id(label: u64) -> BrokerId {
 
 /// Describes a node as a broker. Returns `None` if it is dead or lacks this listener.
 pub(super) fn broker(
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     uuid: NodeUuid,
     node: &NodeRecord,
     listener: usize,
 ) -> Option<MetadataResponseBroker> {
     let address = listeners::kafka_address(node, listener)?.to_string();
-    if cluster_node.liveness().was_found_dead(uuid) {
+    if local_node.was_found_dead(uuid) {
         return None;
     }
     let (host, port) = address.rsplit_once(':')?;
@@ -153,25 +153,25 @@ pub(super) fn broker(
 }
 
 /// Returns up-to-date metadata, or the local copy if it can't be refreshed.
-async fn newest(cluster_node: &ClusterNode) -> Arc<MetadataState> {
+async fn newest(local_node: &LocalNode) -> Arc<MetadataState> {
     let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
-    route::fresh_metadata(cluster_node, deadline).await.unwrap_or_else(|_| cluster_node.metadata())
+    local_node.fresh_metadata(deadline).await.unwrap_or_else(|_| local_node.metadata())
 }
 
 /// Returns the local metadata if it has all these topics, and otherwise refreshes it.
 async fn with_topics(
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     topics: &[MetadataRequestTopic],
 ) -> Arc<MetadataState> {
-    let metadata = cluster_node.metadata();
+    let metadata = local_node.metadata();
     let has_all = find_all(&metadata, topics).iter().all(Result::is_ok);
-    if has_all { metadata } else { newest(cluster_node).await }
+    if has_all { metadata } else { newest(local_node).await }
 }
 
 /// Auto-creates the topics that don't exist, and returns the metadata afterwards.
 async fn with_new(
     ctx: &RequestContext,
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     metadata: Arc<MetadataState>,
     topics: &[MetadataRequestTopic],
 ) -> Arc<MetadataState> {
@@ -188,7 +188,7 @@ async fn with_new(
             }
         }
     }
-    if any { cluster_node.metadata() } else { metadata }
+    if any { local_node.metadata() } else { metadata }
 }
 
 /// Looks up each topic by its name, or by its id if the request has no name.
@@ -226,7 +226,7 @@ fn visible<'a>(ctx: &RequestContext, name: Option<&TopicName>, known: Found<'a>)
 }
 
 fn describe(
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     metadata: &MetadataState,
     name: &node_core::ids::TopicName,
     topic: &TopicRecord,
@@ -235,7 +235,7 @@ fn describe(
     let epochs = Epochs::of(topic);
     let partitions = (0..).zip(&topic.partitions);
     let partitions = partitions
-        .map(|(index, group)| partition(cluster_node, metadata, epochs, index, *group, listener));
+        .map(|(index, group)| partition(local_node, metadata, epochs, index, *group, listener));
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(StrBytes::from_string(name.to_string()))))
         .with_is_internal(SYSTEM_TOPIC_IDS.contains(&topic.id))
@@ -244,7 +244,7 @@ fn describe(
 }
 
 fn partition(
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     metadata: &MetadataState,
     epochs: Epochs,
     index: i32,
@@ -254,7 +254,7 @@ fn partition(
     let mut response = MetadataResponsePartition::default()
         .with_partition_index(index)
         .with_leader_id(BrokerId(-1));
-    let leader = cluster_node.live_leader_of(group);
+    let leader = local_node.live_leader_of(group);
     // As in Kafka, a replica that is being moved away is listed until it is gone.
     let record = metadata.groups().get(&group);
     for replica in record.iter().flat_map(|record| record.replicas.iter().chain(&record.retiring)) {
@@ -266,9 +266,9 @@ fn partition(
         }
         response.replica_nodes.push(id);
         let leads = leader.is_some_and(|(leader, _)| leader.replica == replica.id);
-        if leads || cluster_node.liveness().is_in_sync(group, replica.id, replica.node) {
+        if leads || local_node.is_in_sync(group, *replica) {
             response.isr_nodes.push(id);
-        } else if cluster_node.liveness().was_found_dead(replica.node) {
+        } else if local_node.was_found_dead(replica.node) {
             response.offline_replicas.push(id);
         }
     }

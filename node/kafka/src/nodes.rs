@@ -26,13 +26,13 @@ pub(super) fn describe(
         let message = StrBytes::from_static_str(message);
         return refused(ResponseError::MismatchedEndpointType, message);
     }
-    let cluster_node = match ctx.cluster_node() {
-        Ok(cluster_node) => cluster_node,
+    let local_node = match ctx.local_node() {
+        Ok(local_node) => local_node,
         Err(api_error) => return refused(errors::of(&api_error), errors::text(&api_error)),
     };
-    let metadata = cluster_node.metadata();
+    let metadata = local_node.metadata();
     let brokers = metadata.members().filter_map(|(uuid, node)| {
-        let broker = metadata::broker(&cluster_node, uuid, node, ctx.listener)?;
+        let broker = metadata::broker(&local_node, uuid, node, ctx.listener)?;
         let described = DescribeClusterBroker::default().with_broker_id(broker.node_id);
         Some(described.with_host(broker.host).with_port(broker.port).with_rack(broker.rack))
     });
@@ -40,7 +40,7 @@ pub(super) fn describe(
     let operations = authorized::operations(ctx, is_requested, Resource::CLUSTER);
     DescribeClusterResponse::default()
         .with_cluster_authorized_operations(operations)
-        .with_cluster_id(StrBytes::from_string(cluster_node.cluster_id().to_string()))
-        .with_controller_id(metadata::broker_id(cluster_node.label().0))
+        .with_cluster_id(StrBytes::from_string(local_node.cluster_id().to_string()))
+        .with_controller_id(metadata::broker_id(local_node.label().0))
         .with_brokers(brokers.collect())
 }

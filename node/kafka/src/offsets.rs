@@ -23,10 +23,10 @@ use tokio::time::Instant;
 use super::fetch::isolation_of;
 use super::{errors, read_replica};
 use node_runtime::limits;
+use node_service::RequestContext;
 use node_service::access::{self, Operation};
 use node_service::names::{self, TopicPartition};
 use node_service::read::{self, FindOffset, Isolation, Level, OffsetPosition};
-use node_service::{RequestContext, route};
 
 /// Special timestamps, which stand for a position.
 const LATEST: i64 = -1;
@@ -125,7 +125,7 @@ async fn find(
     until: Instant,
 ) -> Result<Found, ResponseError> {
     let refused = |error| errors::of_read(&error);
-    let cluster_node = ctx.cluster_node().map_err(refused)?;
+    let local_node = ctx.local_node().map_err(refused)?;
     let partition = partition(topic, requested.partition_index)?;
     ctx.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
     let position = match (requested.timestamp, version) {
@@ -139,14 +139,14 @@ async fn find(
     let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
     // Any replica can answer, because the read is linearizable. aiokafka needs that: it keeps
     // asking the former leader until its metadata is five minutes old.
-    let replica = route::partition(&cluster_node, &partition, deadline).await.map_err(refused)?;
+    let replica = local_node.replica(&partition, deadline).await.map_err(refused)?;
     let local =
-        read_replica::in_epoch(&cluster_node, &partition, replica, requested.current_leader_epoch)?;
+        read_replica::in_epoch(&local_node, &partition, replica, requested.current_leader_epoch)?;
     let Some(position) = position else { return Ok(NOTHING) };
     let query = FindOffset { partition, position, isolation, level: Level::Linearizable };
     let found = read::find_offset(ctx, Ok(query), until).await.map_err(refused)?;
     // Read the term again: a follower may have learned of a new leader during the lookup.
-    let current = local.partition.raft().summary().term;
+    let current = local.partition.summary().term;
     let (timestamp_ms, term) = match (position, found.record) {
         (_, Some(record)) => (record.timestamp_ms, Some(record.term)),
         (OffsetPosition::Earliest, _) if found.offset < found.high_watermark => {
@@ -200,12 +200,12 @@ async fn end_of_epoch(
     until: Instant,
 ) -> Result<(i32, i64), ResponseError> {
     let refused = |error| errors::of_read(&error);
-    let cluster_node = ctx.cluster_node().map_err(refused)?;
+    let local_node = ctx.local_node().map_err(refused)?;
     let partition = partition(topic, requested.partition)?;
     ctx.allow(Operation::Describe, access::topic(&partition.topic)).map_err(refused)?;
     let deadline = until.min(Instant::now() + limits::CALL_WITHIN);
     let local =
-        read_replica::find(&cluster_node, &partition, requested.current_leader_epoch, deadline)
+        read_replica::find(&local_node, &partition, requested.current_leader_epoch, deadline)
             .await?;
     if requested.leader_epoch > local.epoch {
         return Ok((-1, -1));
@@ -213,7 +213,7 @@ async fn end_of_epoch(
     // An epoch from a deleted topic of the same name ends where the current topic begins.
     let term = local.epochs.term(requested.leader_epoch).unwrap_or(0);
     let end = local.partition.end_of_term(term, deadline).await;
-    let end = end.map_err(|_| ResponseError::NotLeaderOrFollower)?;
+    let end = end.ok_or(ResponseError::NotLeaderOrFollower)?;
     let epoch = end.term.map_or(requested.leader_epoch, |term| local.epochs.epoch(term));
     Ok((epoch, i64::try_from(end.offset).unwrap_or(i64::MAX)))
 }

@@ -196,9 +196,9 @@ fn record_errors(api_error: &ApiError) -> Vec<BatchIndexAndErrorMessage> {
 /// Returns the log start offset, or -1. An unknown producer uses it to tell whether retention
 /// deleted its records.
 fn log_start(ctx: &RequestContext, partition: &TopicPartition) -> i64 {
-    let found = ctx.cluster_node().ok().and_then(|cluster_node| {
-        let partition = cluster_node.partition(&partition.topic, partition.number).ok()?;
-        i64::try_from(partition.view().log_start).ok()
+    let found = ctx.local_node().ok().and_then(|local_node| {
+        let group = local_node.metadata().partition_group(&partition.topic, partition.number)?;
+        i64::try_from(local_node.open_replica(group)?.view().log_start).ok()
     });
     let is_seen =
         ctx.visibility_filter().is_ok_and(|is_visible| is_visible(access::topic(&partition.topic)));

@@ -13,7 +13,7 @@ use super::errors;
 use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
-use node_service::{RequestContext, names, route};
+use node_service::{RequestContext, names};
 
 /// Any replica describes its own state, as in Kafka. Clients ask the leader by default.
 pub(super) async fn describe(
@@ -21,9 +21,9 @@ pub(super) async fn describe(
     request: DescribeProducersRequest,
 ) -> DescribeProducersResponse {
     // Refresh once, not for each unknown partition. If that fails, the local copy is used.
-    if let Ok(cluster_node) = ctx.cluster_node() {
+    if let Ok(local_node) = ctx.local_node() {
         let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
-        drop(route::fresh_metadata(&cluster_node, deadline).await);
+        drop(local_node.fresh_metadata(deadline).await);
     }
     let wanted = request.topics.into_iter().map(|topic| (topic.name, topic.partition_indexes));
     let mut topics = Vec::new();
@@ -64,25 +64,22 @@ async fn producers(
     topic: &node_core::ids::TopicName,
     number: i32,
 ) -> Result<Vec<ProducerState>, ItemError> {
-    let cluster_node =
-        ctx.cluster_node().map_err(|error| (errors::of(&error), errors::text(&error)))?;
+    let local_node =
+        ctx.local_node().map_err(|error| (errors::of(&error), errors::text(&error)))?;
     let group = u32::try_from(number)
         .ok()
-        .and_then(|number| cluster_node.metadata().partition_group(topic, number));
+        .and_then(|number| local_node.metadata().partition_group(topic, number));
     let group =
         group.ok_or(failure(ResponseError::UnknownTopicOrPartition, "no such partition"))?;
-    let partition = cluster_node.registry().partition(group);
+    let partition = local_node.open_replica(group);
     let partition =
         partition.ok_or(failure(ResponseError::NotLeaderOrFollower, "no replica here"))?;
-    let producers = partition.producers(&*ctx.node_ctx.engine).await.map_err(|error| {
+    let producers = partition.producers(ctx).await.map_err(|error| {
         tracing::error!(%topic, number, %error, "the producers of a partition can't be read");
         failure(ResponseError::KafkaStorageError, "its producers can't be read; see the node's log")
     })?;
-    let open = partition.transactions().open_transactions();
-    Ok(producers
-        .iter()
-        .map(|it| state(it, open.of(it.id).and_then(|open| open.base_offset)))
-        .collect())
+    let open_from = |id| partition.open_transaction(id).and_then(|(_, offset)| offset);
+    Ok(producers.iter().map(|producer| state(producer, open_from(producer.id))).collect())
 }
 
 fn state(producer: &ProducerSummary, open_from: Option<u64>) -> ProducerState {

@@ -1,7 +1,6 @@
 //! DescribeQuorum: the Raft group of the cluster's metadata, as its leader sees it. Offsets are
 //! Raft indexes.
 
-use futures::FutureExt as _;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::describe_quorum_response::{
     Listener, Node, PartitionData, ReplicaState, TopicData,
@@ -48,9 +47,9 @@ async fn quorum(
         let why = "only partition 0 of __cluster_metadata can be described";
         return Err(failure(ResponseError::UnknownTopicOrPartition, why));
     }
-    let cluster_node = ctx.cluster_node().map_err(refused)?;
-    let cluster_report = cluster_node.cluster_report().boxed().await;
-    let metadata = cluster_node.metadata();
+    let local_node = ctx.local_node().map_err(refused)?;
+    let cluster_report = local_node.cluster_report().await;
+    let metadata = local_node.metadata();
     let (leader, lead) = cluster_report.lead(GroupId::METADATA).ok_or_else(|| {
         failure(ResponseError::NotLeaderOrFollower, "no node leads the cluster's metadata now")
     })?;

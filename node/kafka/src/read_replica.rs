@@ -1,22 +1,17 @@
 //! Finds the local replica for a read, and checks the client's leader epoch against it.
 
-use std::sync::Arc;
-
 use kafka_protocol::error::ResponseError;
 use tokio::time::Instant;
 
 use super::epochs::Epochs;
 use super::errors;
-use node_partition::Partition;
-use node_raft::Role;
-use node_replica::cluster_node::ClusterNode;
+use node_service::local::{LocalNode, LocalReplica, Role};
 use node_service::names::TopicPartition;
 use node_service::read::Level;
-use node_service::route;
 
 /// A local replica whose leader epoch agrees with the client's.
 pub(super) struct ReadReplica {
-    pub(super) partition: Arc<Partition>,
+    pub(super) partition: LocalReplica,
     pub(super) epochs: Epochs,
     pub(super) epoch: i32,
     /// The level to read at. A leader that has committed nothing in its term may not know its
@@ -25,26 +20,26 @@ pub(super) struct ReadReplica {
 }
 
 pub(super) async fn find(
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     name: &TopicPartition,
     epoch: i32,
     deadline: Instant,
 ) -> Result<ReadReplica, ResponseError> {
-    let partition = route::leader_partition(cluster_node, name, deadline).await;
-    in_epoch(cluster_node, name, partition.map_err(|error| errors::of_read(&error))?, epoch)
+    let partition = local_node.leader(name, deadline).await;
+    in_epoch(local_node, name, partition.map_err(|error| errors::of_read(&error))?, epoch)
 }
 
 /// Checks the client's epoch against a local replica, leader or follower.
 pub(super) fn in_epoch(
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     name: &TopicPartition,
-    partition: Arc<Partition>,
+    partition: LocalReplica,
     epoch: i32,
 ) -> Result<ReadReplica, ResponseError> {
-    let metadata = cluster_node.metadata();
+    let metadata = local_node.metadata();
     let topic = metadata.topics().get(&name.topic);
     let epochs = Epochs::of(topic.ok_or(ResponseError::UnknownTopicOrPartition)?);
-    let summary = partition.raft().summary();
+    let summary = partition.summary();
     let actual = epochs.epoch(summary.term);
     check(epoch, actual)?;
     let knows = summary.committed_in_term || summary.role == Role::Follower;

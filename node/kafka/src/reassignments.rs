@@ -32,12 +32,12 @@ use tokio::time::Instant;
 use super::admin::{ItemError, distinct_partitions, failure, outcome};
 use super::errors;
 use super::metadata::broker_id;
-use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 use node_service::access::{Operation, Resource};
 use node_service::error::ApiError;
+use node_service::local::LocalNode;
 use node_service::names::{self, TopicPartition};
-use node_service::{RequestContext, replicas, route};
+use node_service::{RequestContext, replicas};
 
 /// Election types.
 const PREFERRED: i8 = 0;
@@ -49,7 +49,7 @@ const OPERATION: Operation = Operation::Alter;
 /// The state of an authorized request that changes partitions.
 struct Change<'a> {
     ctx: &'a RequestContext,
-    cluster_node: Arc<ClusterNode>,
+    local_node: LocalNode,
     metadata: Arc<MetadataState>,
     /// Collected at most once, and only to respond to a cancellation.
     cluster_report: OnceCell<ClusterReport>,
@@ -170,10 +170,10 @@ impl<'a> Change<'a> {
         let (min, max) = limits::KAFKA_ADMIN_WITHIN.into_inner();
         let within = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0));
         let now = Instant::now();
-        let cluster_node = ctx.cluster_node().map_err(refused)?;
-        let metadata = route::fresh_metadata(&cluster_node, now + min).await.map_err(refused)?;
+        let local_node = ctx.local_node().map_err(refused)?;
+        let metadata = local_node.fresh_metadata(now + min).await.map_err(refused)?;
         let deadline = now + within.clamp(min, max);
-        Ok(Self { ctx, cluster_node, metadata, cluster_report: OnceCell::new(), deadline })
+        Ok(Self { ctx, local_node, metadata, cluster_report: OnceCell::new(), deadline })
     }
 
     async fn elect_all(
@@ -188,7 +188,7 @@ impl<'a> Change<'a> {
     async fn elect(&self, topic: &str, number: i32, election_type: i8) -> Result<(), ItemError> {
         let (name, id, group) = self.find(topic, number)?;
         let unavailable = |why| failure(ResponseError::PreferredLeaderNotAvailable, why);
-        let leader = self.cluster_node.live_leader_of(id).map(|(replica, _)| replica.node);
+        let leader = self.local_node.live_leader_of(id).map(|(replica, _)| replica.node);
         let preferred = group.preferred_leader().ok_or_else(|| unavailable("it has no replica"))?;
         match leader {
             Some(node) if node == preferred.node || election_type == UNCLEAN => {
@@ -201,7 +201,7 @@ impl<'a> Change<'a> {
             }
             None => return Err(unavailable("the partition has no leader that could hand over")),
         }
-        if !self.cluster_node.liveness().is_in_sync(id, preferred.id, preferred.node) {
+        if !self.local_node.is_in_sync(id, preferred) {
             return Err(unavailable("the preferred replica is not in sync"));
         }
         let node = self.metadata.nodes().get(&preferred.node);
@@ -210,7 +210,7 @@ impl<'a> Change<'a> {
         }
         self.check_time()?;
         let name = name.to_string();
-        let moved = replicas::move_leader_anywhere(&self.cluster_node, id, &name, preferred.node);
+        let moved = replicas::move_leader_anywhere(&self.local_node, id, &name, preferred.node);
         let what = format!("elect the preferred leader of {name}");
         let moved = self
             .ctx
@@ -246,7 +246,7 @@ impl<'a> Change<'a> {
         })?;
         self.check_time()?;
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let moved = replicas::reassign(&self.cluster_node, &name, &labels, deadline);
+        let moved = replicas::reassign(&self.local_node, &name, &labels, deadline);
         let what = format!("move the replicas of {name} to nodes {labels:?}");
         let moved = self
             .ctx
@@ -266,7 +266,7 @@ impl<'a> Change<'a> {
     /// Returns the error for a cancellation, which is not supported.
     async fn not_cancelled(&self, id: GroupId, group: &GroupRecord) -> ItemError {
         let cluster_report =
-            self.cluster_report.get_or_init(|| self.cluster_node.cluster_report().boxed()).await;
+            self.cluster_report.get_or_init(|| self.local_node.cluster_report()).await;
         if !replicas::is_moving(cluster_report, id, group) {
             return failure(ResponseError::NoReassignmentInProgress, "no replica is being moved");
         }

@@ -90,12 +90,11 @@ fn with_settings(
     topic: &Planned,
 ) -> CreatableTopicResult {
     let may = |name| ctx.may(Operation::DescribeConfigs, access::topic(&name));
-    let (Ok(true), Ok(cluster_node)) =
-        (names::topic(&result.name).and_then(may), ctx.cluster_node())
+    let (Ok(true), Ok(local_node)) = (names::topic(&result.name).and_then(may), ctx.local_node())
     else {
         return result.with_topic_config_error_code(ResponseError::TopicAuthorizationFailed.code());
     };
-    let metadata = cluster_node.metadata();
+    let metadata = local_node.metadata();
     let entries = settings::of_topic(&topic.config, topic.replication_factor, metadata.settings());
     result
         .with_num_partitions(i32::try_from(topic.partitions).unwrap_or(i32::MAX))
@@ -149,8 +148,7 @@ pub(super) fn labels(brokers: &[BrokerId]) -> ApiResult<Vec<NodeLabel>> {
 /// Counts the nodes that may hold replicas of a new topic.
 fn nodes(ctx: &RequestContext) -> usize {
     let takes = |(_, node): &(_, &NodeRecord)| node.node_state != NodeState::Removing;
-    ctx.cluster_node()
-        .map_or(0, |cluster_node| cluster_node.metadata().members().filter(takes).count())
+    ctx.local_node().map_or(0, |local_node| local_node.metadata().members().filter(takes).count())
 }
 
 /// Returns the error code and message of a result, with the codes for topic requests.
@@ -188,7 +186,7 @@ pub(super) async fn auto_create(ctx: &RequestContext, name: &TopicName) -> Resul
     if INTERNAL_TOPICS.contains(&name.as_str()) {
         return Err(ApiError::invalid("topic: Kafka keeps one of this name for itself"));
     }
-    if !ctx.cluster_node()?.metadata().settings().auto_create_topics() {
+    if !ctx.local_node()?.metadata().settings().auto_create_topics() {
         return Err(ApiError::unknown_topic(name));
     }
     let request = NewTopic::new(name, None, 0, Vec::new());
@@ -242,10 +240,10 @@ pub(super) async fn delete(
 
 /// Maps the ids of the topics that the caller may see to their names.
 fn names_by_id(ctx: &RequestContext) -> BTreeMap<Uuid, TopicName> {
-    let (Ok(cluster_node), Ok(is_visible)) = (ctx.cluster_node(), ctx.visibility_filter()) else {
+    let (Ok(local_node), Ok(is_visible)) = (ctx.local_node(), ctx.visibility_filter()) else {
         return BTreeMap::new();
     };
-    let metadata = cluster_node.metadata();
+    let metadata = local_node.metadata();
     let seen = metadata.topics().iter().filter(|(name, _)| is_visible(access::topic(name)));
     seen.map(|(name, topic)| (topic.id.0, TopicName(name.to_string().into()))).collect()
 }

@@ -27,7 +27,7 @@ use super::transactions::session_out;
 use node_runtime::limits;
 use node_service::access::{self, Operation, Resource};
 use node_service::error::ApiError;
-use node_service::{ApiResult, RequestContext, names, route, transactions};
+use node_service::{ApiResult, RequestContext, names, transactions};
 
 /// The states that a transaction has in Kafka.
 const STATES: [&str; 8] = [
@@ -94,7 +94,7 @@ pub(super) async fn describe(
     ctx: &RequestContext,
     request: DescribeTransactionsRequest,
 ) -> DescribeTransactionsResponse {
-    let metadata = ctx.cluster_node().map(|node| node.metadata()).unwrap_or_default();
+    let metadata = ctx.local_node().map(|node| node.metadata()).unwrap_or_default();
     let partitions = transactions::partition_names(&metadata);
     let mut states = Vec::new();
     for id in BTreeSet::from_iter(request.transactional_ids) {
@@ -140,16 +140,10 @@ async fn abort_one(
     if marker.transaction_result {
         return Err(ApiError::invalid("only its producer commits a transaction"));
     }
-    let (node, name) = (ctx.cluster_node()?, names::partition(topic, number.cast_unsigned())?);
-    let partition =
-        route::leader_partition(&node, &name, Instant::now() + limits::CALL_WITHIN).await?;
+    let (node, name) = (ctx.local_node()?, names::partition(topic, number.cast_unsigned())?);
+    let partition = node.leader(&name, Instant::now() + limits::CALL_WITHIN).await?;
     let producer = ProducerId(marker.producer_id.0.cast_unsigned());
-    let open = partition
-        .transactions()
-        .open_transactions()
-        .of(producer)
-        .map(|open| open.transaction.clone());
-    match open {
+    match partition.open_transaction(producer).map(|(open, _)| open) {
         Some(open) if session_out(open.session).1 != marker.producer_epoch => {
             Err(Refusal::Fenced.into())
         }
@@ -161,7 +155,7 @@ async fn abort_one(
 }
 
 async fn describe_led(ctx: &RequestContext) -> ApiResult<Vec<Described>> {
-    let (node, is_visible) = (ctx.cluster_node()?, ctx.visibility_filter()?);
+    let (node, is_visible) = (ctx.local_node()?, ctx.visibility_filter()?);
     let mut all = Vec::new();
     for index in 0..node.metadata().coordinator_count() {
         let coordinator = GroupId(GroupId::COORDINATOR_FIRST.0 + index);
@@ -184,8 +178,9 @@ async fn describe_one(
 ) -> ApiResult<TransactionState> {
     let id = names::transactional_id(id)?;
     ctx.allow(Operation::Describe, access::transactional_id(&id))?;
-    let (node, is_visible) = (ctx.cluster_node()?, ctx.visibility_filter()?);
-    let coordinator = transactions::coordinator_of(&node, &Owner::Kafka(id.clone()))?;
+    let (node, is_visible) = (ctx.local_node()?, ctx.visibility_filter()?);
+    let coordinator = node.transaction_coordinator(&Owner::Kafka(id.clone()));
+    let coordinator = coordinator.ok_or_else(|| ApiError::not_leader("the coordinators", None))?;
     let found = transactions::read_table(&node, coordinator, |table| Described::of(table, &id));
     let Some(found) = found.await? else {
         return Ok(TransactionState::default()

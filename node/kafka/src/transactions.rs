@@ -29,7 +29,7 @@ use node_runtime::limits;
 use node_service::access::{self, Operation};
 use node_service::error::ApiError;
 use node_service::transactions::{self, TransactionalWrite};
-use node_service::{ApiResult, RequestContext, names, route};
+use node_service::{ApiResult, RequestContext, names};
 
 /// From this version on, EndTxn raises the epoch and TxnOffsetCommit enlists its group.
 const KIP_890_PART_2: i16 = 5;
@@ -95,8 +95,8 @@ async fn allows_timeout(ctx: &RequestContext, timeout_ms: u32) -> ApiResult<bool
     let allows = |metadata: Arc<MetadataState>| {
         u64::from(timeout_ms) <= metadata.settings().transaction_timeout_ms_max()
     };
-    let (node, deadline) = (ctx.cluster_node()?, Instant::now() + limits::CALL_WITHIN);
-    Ok(allows(node.metadata()) || allows(route::fresh_metadata(&node, deadline).await?))
+    let (node, deadline) = (ctx.local_node()?, Instant::now() + limits::CALL_WITHIN);
+    Ok(allows(node.metadata()) || allows(node.fresh_metadata(deadline).await?))
 }
 
 pub(super) fn session_out(Session { producer, epoch }: Session) -> (ProducerId, i16) {
@@ -116,7 +116,7 @@ async fn add_partitions(
         ctx.allow(Operation::Write, access::transactional_id(&id))?;
         let named = Vec::from_iter(topics.iter().map(|it| (&it.name, it.partitions.clone())));
         partitions = allowed_partitions(ctx, Operation::Write, &named).await?;
-        let metadata = ctx.cluster_node()?.metadata();
+        let metadata = ctx.local_node()?.metadata();
         let groups = partitions.iter().map(|name| {
             name.as_ref().ok().and_then(|name| metadata.partition_group(&name.topic, name.number))
         });
@@ -152,8 +152,7 @@ async fn add_offsets(
     let added = async {
         let group = names::group(&request.group_id)?;
         ctx.allow_reading(&group, [])?;
-        let participants =
-            Vec::from_iter(ctx.cluster_node()?.coordinators().coordinator_of(&group));
+        let participants = Vec::from_iter(ctx.local_node()?.group_coordinator(&group));
         let session = session(request.producer_id, request.producer_epoch)?;
         execute(ctx, &request.transactional_id, KafkaAction::Enlist { session, participants }).await
     };

@@ -78,7 +78,9 @@ pub use entry_cache::EntryCache;
 pub use erased_version::ErasedVersion;
 pub use event_rules::EventRules;
 pub use events::{FindQuery, Found};
-pub use fetch::{FetchQuery, Fetched, Isolation, OffsetPosition, OffsetQuery, OffsetsFound};
+pub use fetch::{
+    FetchQuery, Fetched, Isolation, OffsetPosition, OffsetQuery, OffsetsFound, TermEnd,
+};
 pub use list_keys::{KeyList, KeyListCursor, KeyListQuery};
 pub use machine::{PartitionMachine, PartitionShared, PartitionView};
 pub use memory::{ReadMemory, Reservation};

@@ -7,9 +7,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use node_core::topic_config::Partitioner;
 use parking_lot::Mutex;
-use quipu_batch::{BatchHeader, partition_of_key, partition_of_key_crc32};
+use quipu_batch::{BatchHeader, partition_of_key};
 use tokio::time::{Instant, sleep};
 
 use super::Partition;
@@ -26,14 +25,6 @@ pub(super) struct MisplacedKeys {
 }
 
 impl Partition {
-    /// The number of the partition in which clients look for `key`.
-    pub fn of_key(partitioner: Option<Partitioner>, key: &[u8], count: u32) -> u32 {
-        match partitioner {
-            None | Some(Partitioner::Murmur2) => partition_of_key(key, count),
-            Some(Partitioner::Crc32) => partition_of_key_crc32(key, count),
-        }
-    }
-
     /// Whether the partition has a misplaced key and would accept more.
     pub fn has_misplaced_keys(&self) -> bool {
         self.misplaced.found.load(Ordering::Relaxed) && self.takes_misplaced_keys()

@@ -104,7 +104,7 @@ impl RequestContext {
     }
 
     /// Returns the node's cluster member. Fails if the node is starting, stopping or in no cluster.
-    pub fn cluster_node(&self) -> Result<Arc<ClusterNode>, ApiError> {
+    pub(crate) fn cluster_node(&self) -> Result<Arc<ClusterNode>, ApiError> {
         if self.node_ctx.stop.is_cancelled() {
             return Err(ApiError::stopping());
         }
@@ -115,6 +115,15 @@ impl RequestContext {
                 ApiError::not_initialized()
             }
         })
+    }
+
+    /// The same for a call from another node, which names its cluster.
+    pub fn cluster_node_of(&self, cluster_id: &[u8]) -> Result<Arc<ClusterNode>, ApiError> {
+        let cluster_node = self.cluster_node()?;
+        if cluster_node.cluster_id().0.as_bytes() != cluster_id {
+            return Err(ApiError::invalid("this node is of another cluster"));
+        }
+        Ok(cluster_node)
     }
 
     /// Awaits `call`, or fails with STOPPING if the node stops first.

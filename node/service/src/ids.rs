@@ -10,7 +10,8 @@ use quipu_proto::v1::ErrorCode;
 
 use super::error::ApiError;
 use super::validate::Rules;
-use node_partition::{EventRules, Partition};
+use node_core::topic_config::Partitioner;
+use node_partition::EventRules;
 use node_runtime::limits;
 
 /// Returns the id hashes that are stored with the batch. `None` unless the topic has `ids=unique`.
@@ -45,7 +46,7 @@ pub(super) fn of_batch(rules: &Rules, all: &Records) -> Result<Option<BatchIds>,
             )));
         };
         let key = event.record.key.unwrap_or(id);
-        let home = Partition::of_key(config.partitioner, key, rules.partition_count);
+        let home = Partitioner::partition_of(config.partitioner, key, rules.partition_count);
         if home != name.number {
             return Err(refused(&format!(
                 "an event goes to the partition of its key, or without one of its id, by the \

@@ -13,14 +13,15 @@
 //! - [`append`]: appends and producer ids. `validate`, `keys` and `ids` check the records, and
 //!   `unacknowledged` tracks the order of a Kafka producer's batches.
 //! - [`read`]: fetches, offset lookups, reads by key and event queries (cached in `filters`).
-//! - [`topics`], [`trim`], [`cluster`] and [`replicas`]: administration.
+//! - [`topics`], [`trim`], [`admin`] and [`replicas`]: administration.
 //! - [`groups`]: consumer groups.
 //!
 //! Shared by these:
 //!
 //! - [`error`]: the errors of docs/errors.md.
 //! - [`names`]: parses the names of topics, partitions and groups.
-//! - [`route`] and [`listeners`]: the local replica, its leader, and the address to advertise.
+//! - [`local`]: all that a listener may know of the layers below.
+//! - `route` and [`listeners`]: the local replica, its leader, and the address to advertise.
 //! - [`large`]: runs large requests off the runtime's worker threads.
 //!
 //! Metrics count requests here, failed ones included. An operation takes its request as an
@@ -28,18 +29,18 @@
 
 pub mod acceptor;
 pub mod access;
+pub mod admin;
 pub mod append;
 pub mod backup;
-pub mod cluster;
 pub mod error;
 pub mod groups;
 pub mod integrity;
 pub mod large;
 pub mod listeners;
+pub mod local;
 pub mod names;
 pub mod read;
 pub mod replicas;
-pub mod route;
 pub mod system_topic;
 pub mod topics;
 pub mod transactions;
@@ -50,6 +51,7 @@ mod context;
 mod filters;
 mod ids;
 mod keys;
+mod route;
 mod unacknowledged;
 mod validate;
 
@@ -72,6 +74,11 @@ pub type ApiResult<T> = Result<T, ApiError>;
 /// Returns the deadline of a request that arrived at `arrived` with the timeout `within`.
 fn deadline(arrived: Instant, within: Duration) -> Instant {
     arrived + within.min(limits::APPEND_WITHIN_MAX)
+}
+
+/// Rounds up, so that staleness is never understated.
+pub fn ms_rounded_up(duration: Duration) -> u32 {
+    u32::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

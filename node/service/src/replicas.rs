@@ -19,6 +19,7 @@ use super::access::{Operation, Resource};
 use super::error::ApiError;
 use super::names::TopicPartition;
 use super::{RequestContext, route};
+use crate::local::LocalNode;
 use node_raft::RaftGroupError;
 use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
@@ -82,7 +83,7 @@ fn adding(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> V
 
 /// Starts moving a partition's replicas to the nodes with these labels. Idempotent.
 pub async fn reassign(
-    cluster_node: &ClusterNode,
+    LocalNode(cluster_node): &LocalNode,
     name: &TopicPartition,
     labels: &[u64],
     deadline: Instant,
@@ -181,7 +182,7 @@ pub async fn move_leader(
 
 /// Like [`move_leader`], but forwards the request if another node leads the group.
 pub async fn move_leader_anywhere(
-    cluster_node: &ClusterNode,
+    LocalNode(cluster_node): &LocalNode,
     group: GroupId,
     name: &str,
     to: NodeUuid,

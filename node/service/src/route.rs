@@ -15,7 +15,7 @@ use node_replica::cluster_node::{ClusterNode, RouteError};
 
 /// Returns the local replica of a partition. The local metadata may be stale, so it is refreshed
 /// before the partition is reported as unknown.
-pub async fn partition(
+pub(crate) async fn partition(
     cluster_node: &ClusterNode,
     name: &TopicPartition,
     deadline: Instant,
@@ -45,7 +45,7 @@ pub async fn partition(
 }
 
 /// Like [`partition`], but this node must be the leader.
-pub async fn leader_partition(
+pub(crate) async fn leader_partition(
     cluster_node: &ClusterNode,
     name: &TopicPartition,
     deadline: Instant,
@@ -103,7 +103,7 @@ pub(crate) fn not_open(
 
 /// Returns the address of a group's leader, from `hint` or else the last known one. `None` if that
 /// is this node or a dead one.
-pub fn leader_address(
+pub(crate) fn leader_address(
     cluster_node: &ClusterNode,
     group: GroupId,
     hint: Option<ReplicaAddr>,
@@ -117,7 +117,7 @@ pub fn leader_address(
 }
 
 /// Returns metadata that includes every change acknowledged before this call.
-pub async fn fresh_metadata(
+pub(crate) async fn fresh_metadata(
     cluster_node: &ClusterNode,
     deadline: Instant,
 ) -> Result<Arc<MetadataState>, ApiError> {
@@ -127,7 +127,7 @@ pub async fn fresh_metadata(
 }
 
 /// Returns metadata that contains all `partitions`. Refreshes it before reporting one as unknown.
-pub async fn partitions_exist(
+pub(crate) async fn partitions_exist(
     cluster_node: &ClusterNode,
     partitions: impl Iterator<Item = (&TopicName, u32)> + Clone,
     deadline: Instant,

@@ -121,7 +121,7 @@ impl Rules {
     /// Whether the batch may expect a version of a key that it does not write.
     pub(super) fn may_expect(&self, key: &[u8]) -> bool {
         self.is_atomic
-            && Partition::of_key(self.config.partitioner, key, self.partition_count)
+            && Partitioner::partition_of(self.config.partitioner, key, self.partition_count)
                 == self.name.number
     }
 
@@ -207,7 +207,8 @@ impl Rules {
             match record.key {
                 None if needs_key => note(&mut found.keyless, index),
                 Some(key) if checks_partition && found.misplaced.is_none() => {
-                    let home = Partition::of_key(config.partitioner, key, self.partition_count);
+                    let home =
+                        Partitioner::partition_of(config.partitioner, key, self.partition_count);
                     found.misplaced = (home != self.name.number).then_some((index, home));
                 }
                 _ => {}

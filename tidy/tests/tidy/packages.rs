@@ -39,9 +39,38 @@ fn packages_reach_only_what_they_may() {
 fn only_storage_uses_rocksdb_and_only_raft_uses_openraft() {
     let lock = lock_file();
     let graph = dependency_graph(&lock);
-    for (library, user) in [("rocksdb", "node-storage"), ("openraft", "node-raft")] {
+    let users = [
+        ("rocksdb", "node-storage"),
+        ("openraft", "node-openraft"),
+        ("node-openraft", "node-raft"),
+    ];
+    for (library, user) in users {
         let users = graph.iter().filter(|(_, dependencies)| dependencies.contains(library));
         assert_eq!(Vec::from_iter(users.map(|(name, _)| *name)), [user]);
+    }
+}
+
+#[test]
+fn no_protocol_reaches_past_the_service() {
+    let below = ["archive", "cluster", "coordinator", "lifecycle", "liveness", "partition"];
+    let below = [&below[..], &["raft", "replica", "storage"]].concat();
+    let lock = lock_file();
+    let graph = dependency_graph(&lock);
+    for package in ["node-kafka", "node-http", "node-gateway"] {
+        let used = below.iter().find(|name| graph[package].contains(&*format!("node-{name}")));
+        assert_eq!(used, None, "{package} must ask node-service instead");
+    }
+    // The crate of gRPC also has the services between nodes, in `peer_server`.
+    for folder in ["", "admin", "convert"] {
+        for file in fs::read_dir(repository_root().join("node/grpc/src").join(folder)).unwrap() {
+            let path = file.unwrap().path();
+            if path.is_dir() || path.ends_with("peer_server.rs") {
+                continue;
+            }
+            let text = fs::read_to_string(&path).unwrap();
+            let used = below.iter().find(|name| text.contains(&format!("node_{name}::")));
+            assert_eq!(used, None, "{} must ask node-service instead", path.display());
+        }
     }
 }
 

@@ -1,19 +1,6 @@
-//! The `Admin` service. This file checks permissions and dispatches to the submodules.
-//!
-//! - `topics`: topics and the cluster's settings.
-//! - `cluster`: bootstrap, the list of nodes, and health.
-//! - `nodes`: node status, draining and removal.
-//! - `rebalance`: planning and starting replica moves.
-//! - `features`: the feature level.
-//! - `inspect`: a node's local state.
-//! - `replica`: one replica's state, and leadership transfer.
+//! The `Admin` service: checks permissions, and dispatches to `node_service`. `topics` converts the
+//! calls about topics and the cluster's settings.
 
-mod cluster;
-mod features;
-mod inspect;
-mod nodes;
-mod rebalance;
-mod replica;
 mod topics;
 
 use std::sync::Arc;
@@ -29,6 +16,7 @@ use super::login::context_of;
 use super::status::answer;
 use crate::status::IntoGrpc as _;
 use node_service::access::{Operation, Resource};
+use node_service::admin::{cluster, features, inspect, nodes, rebalance, replica};
 use node_service::error::ApiError;
 use node_service::{RequestContext, backup, integrity};
 
@@ -114,7 +102,7 @@ impl Admin for AdminService {
         request: Request<v1::DescribeLatencyRequest>,
     ) -> Result<Response<v1::DescribeLatencyResponse>, Status> {
         let ctx = authorize_describe(&request)?;
-        answer(ctx.unless_stopped(async { Ok(ctx.cluster_node()?.cluster_latency().await) }).await)
+        answer(ctx.unless_stopped(cluster::latency(&ctx)).await)
     }
 
     async fn erase(

@@ -5,13 +5,14 @@ pub(super) mod groups;
 
 use std::time::Duration;
 
-use node_core::ids::{Generation, NodeAddress, TopicId};
+use node_core::ids::{Generation, TopicId};
 use quipu_proto::v1;
 use uuid::Uuid;
 
 use node_runtime::limits;
 use node_service::append::{Append, Appended};
 use node_service::error::ApiError;
+pub(super) use node_service::ms_rounded_up;
 use node_service::names::{self, TopicPartition};
 use node_service::read::{
     Fetch, Fetched, FindOffset, Isolation, KeyRead, Level, OffsetPosition, OffsetsFound, ReadKey,
@@ -131,22 +132,6 @@ pub(super) fn within(timeout_ms: u32, default: Duration) -> Duration {
     }
 }
 
-/// Validates the addresses of the nodes that will form a cluster.
-pub(super) fn addresses(addresses: Vec<String>) -> Result<Vec<String>, ApiError> {
-    let count = addresses.len();
-    if !(1..=limits::JOIN_ADDRESSES_MAX).contains(&count) {
-        return Err(ApiError::invalid(format!(
-            "addresses: name every node that shall form the cluster, 1 to {}, not {count}",
-            limits::JOIN_ADDRESSES_MAX
-        )));
-    }
-    for address in &addresses {
-        let valid = address.parse::<NodeAddress>();
-        valid.map_err(|error| ApiError::invalid(format!("addresses: {error}")))?;
-    }
-    Ok(addresses)
-}
-
 pub(super) fn appended(appended: Appended, window_bytes: Option<u64>) -> v1::AppendResponse {
     v1::AppendResponse {
         base_offset: appended.base_offset,
@@ -192,11 +177,6 @@ pub(super) fn offsets_found(found: OffsetsFound) -> v1::ListOffsetsResponse {
 
 pub(super) fn generation_out(generation: Generation) -> i64 {
     i64::try_from(generation.0).unwrap_or(i64::MAX)
-}
-
-/// Rounds up, so that staleness is never understated.
-pub(super) fn ms_rounded_up(duration: Duration) -> u32 {
-    u32::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

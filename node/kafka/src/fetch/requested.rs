@@ -13,12 +13,12 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use crate::errors;
-use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
+use node_service::RequestContext;
 use node_service::access::{self, Operation};
+use node_service::local::LocalNode;
 use node_service::names::{self, TopicPartition};
 use node_service::read::Isolation;
-use node_service::{RequestContext, route};
 
 /// The requested topics and partitions, in request order.
 #[derive(Default)]
@@ -31,16 +31,16 @@ pub(super) struct RequestedPartitions {
 
 impl RequestedPartitions {
     pub(super) async fn of(ctx: &RequestContext, topics: Vec<FetchTopic>, version: i16) -> Self {
-        let cluster_node = ctx.cluster_node().map_err(|api_error| errors::of_read(&api_error));
-        let by_id = match &cluster_node {
-            Ok(cluster_node) if version >= 13 => names_by_id(cluster_node, &topics).await,
+        let local_node = ctx.local_node().map_err(|api_error| errors::of_read(&api_error));
+        let by_id = match &local_node {
+            Ok(local_node) if version >= 13 => names_by_id(local_node, &topics).await,
             _ => BTreeMap::new(),
         };
         let mut targets = Self::default();
         let mut topic_at = BTreeMap::new();
         let mut partition_at = BTreeMap::new();
         for FetchTopic { topic, topic_id, partitions, .. } in topics {
-            let name = match (&cluster_node, version) {
+            let name = match (&local_node, version) {
                 (Err(error), _) => Err(*error),
                 (_, 13..) => {
                     by_id.get(&topic_id).cloned().flatten().ok_or(ResponseError::UnknownTopicId)
@@ -63,8 +63,8 @@ impl RequestedPartitions {
                 }
             }
         }
-        if let Ok(cluster_node) = &cluster_node {
-            targets.refuse_unknown(ctx, cluster_node).await;
+        if let Ok(local_node) = &local_node {
+            targets.refuse_unknown(ctx, local_node).await;
         }
         targets
     }
@@ -91,11 +91,11 @@ impl RequestedPartitions {
     }
 
     /// Marks unknown partitions as failed, after refreshing the metadata, which may be stale.
-    async fn refuse_unknown(&mut self, ctx: &RequestContext, cluster_node: &ClusterNode) {
+    async fn refuse_unknown(&mut self, ctx: &RequestContext, local_node: &LocalNode) {
         let lacks = |metadata: &MetadataState, name: &TopicPartition| {
             metadata.partition_group(&name.topic, name.number).is_none()
         };
-        let local = cluster_node.metadata();
+        let local = local_node.metadata();
         if !self
             .partitions
             .iter()
@@ -104,7 +104,7 @@ impl RequestedPartitions {
             return;
         }
         let deadline = Instant::now() + limits::CALL_WITHIN;
-        let (metadata, error) = match route::fresh_metadata(cluster_node, deadline).await {
+        let (metadata, error) = match local_node.fresh_metadata(deadline).await {
             Ok(fresh) => (fresh, ResponseError::UnknownTopicOrPartition),
             Err(api_error) => (local, errors::of_read(&api_error)),
         };
@@ -120,7 +120,7 @@ impl RequestedPartitions {
 
 /// Maps topic ids to names, since version 13 of the request has only ids.
 async fn names_by_id(
-    cluster_node: &ClusterNode,
+    local_node: &LocalNode,
     topics: &[FetchTopic],
 ) -> BTreeMap<Uuid, Option<TopicName>> {
     let look_up = |metadata: &MetadataState| {
@@ -132,10 +132,10 @@ async fn names_by_id(
         }
         names
     };
-    let names = look_up(&cluster_node.metadata());
+    let names = look_up(&local_node.metadata());
     if names.values().all(Option::is_some) {
         return names;
     }
     let deadline = Instant::now() + limits::METADATA_FRESH_WITHIN;
-    route::fresh_metadata(cluster_node, deadline).await.map_or(names, |fresh| look_up(&fresh))
+    local_node.fresh_metadata(deadline).await.map_or(names, |fresh| look_up(&fresh))
 }

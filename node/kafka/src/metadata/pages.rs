@@ -27,9 +27,9 @@ pub(crate) async fn describe(
     ctx: &RequestContext,
     request: DescribeTopicPartitionsRequest,
 ) -> Option<DescribeTopicPartitionsResponse> {
-    let cluster_node = ctx.cluster_node().ok()?;
+    let local_node = ctx.local_node().ok()?;
     let is_visible = ctx.visibility_filter().ok()?;
-    let metadata = newest(&cluster_node).await;
+    let metadata = newest(&local_node).await;
     let mut names = BTreeSet::from_iter(request.topics.into_iter().map(|topic| topic.name));
     let cursor = request.cursor.unwrap_or_default();
     let response = DescribeTopicPartitionsResponse::default();
@@ -61,7 +61,7 @@ pub(crate) async fn describe(
         let mut rest = (0..).zip(&topic.partitions).skip(first);
         let partitions = Vec::from_iter(rest.by_ref().take(remaining).map(|(number, group)| {
             described(partition(
-                &cluster_node,
+                &local_node,
                 &metadata,
                 Epochs::of(topic),
                 number,

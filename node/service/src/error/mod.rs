@@ -266,7 +266,7 @@ impl ApiError {
     }
 
     /// The request timed out before it had any effect.
-    pub(crate) fn too_late(what: &str) -> Self {
+    pub fn too_late(what: &str) -> Self {
         Self::new(ErrorCode::TimedOut, format!("{what} took too long; nothing was done"))
     }
 

@@ -18,7 +18,7 @@ use crate::access::{self, Operation};
 use crate::error::ApiError;
 use crate::transactions::TransactionalWrite;
 use crate::{ApiResult, RequestContext};
-use node_replica::cluster_node::LeaderClassicGroup;
+pub use node_replica::cluster_node::LeaderClassicGroup;
 use node_runtime::env::random_uuid;
 use node_runtime::limits;
 

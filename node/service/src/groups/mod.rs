@@ -36,8 +36,8 @@ use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
 pub use self::classic::{
-    ClassicCommit, ClassicGroupError, classic_heartbeat, commit_classic, describe_local, join,
-    leave_classic, list_local, new_member_id, sync,
+    ClassicCommit, ClassicGroupError, LeaderClassicGroup, classic_heartbeat, commit_classic,
+    describe_local, join, leave_classic, list_local, new_member_id, sync,
 };
 use self::coordinator::{coordinator_of, group_error, of_outcome, read_coordinator};
 pub use self::deletion::{DeleteOffsetsRequest, delete_offsets};

@@ -16,6 +16,7 @@ use super::check_level;
 use crate::access::{self, Operation, Resource};
 use crate::error::ApiError;
 use crate::groups::coordinator::coordinator_error;
+use crate::local::LocalNode;
 use crate::{ApiResult, RequestContext};
 use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
@@ -58,14 +59,14 @@ pub async fn list(ctx: &RequestContext, index: u32) -> ApiResult<v1::ListTransac
             }
         }))
     };
-    let transactions =
-        read_table(&node, GroupId(GroupId::COORDINATOR_FIRST.0 + index), describe).await?;
+    let coordinator = GroupId(GroupId::COORDINATOR_FIRST.0 + index);
+    let transactions = read_table(&LocalNode(node), coordinator, describe).await?;
     Ok(v1::ListTransactionsResponse { transactions, coordinator_count })
 }
 
 /// Reads a coordinator's transactions linearizably. Checks no permission.
 pub async fn read_table<R>(
-    node: &ClusterNode,
+    LocalNode(node): &LocalNode,
     coordinator: GroupId,
     read: impl FnOnce(&TransactionTable) -> R + Send,
 ) -> ApiResult<R> {

@@ -50,7 +50,7 @@ pub async fn execute(
     Ok(result.map_err(|failure| coordinator_error(&node, coordinator, failure, deadline))??)
 }
 
-pub fn coordinator_of(node: &ClusterNode, owner: &Owner) -> ApiResult<GroupId> {
+fn coordinator_of(node: &ClusterNode, owner: &Owner) -> ApiResult<GroupId> {
     node.coordinators()
         .transaction_coordinator(owner)
         .ok_or_else(|| ApiError::not_leader("the coordinators", None))

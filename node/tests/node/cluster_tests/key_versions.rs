@@ -6,6 +6,7 @@ use node_core::partition::{BatchKeys, ExpectedVersion, KeyHash};
 use super::damage::{cluster_on, damage, engines};
 use super::membership::wait_for_moves;
 use super::*;
+use node_core::topic_config::Partitioner;
 use node_partition::{AppendError, KeyQuery, ReadError};
 use node_service::append::{Append, validate_and_enqueue};
 use node_service::names;
@@ -321,9 +322,9 @@ async fn a_stored_key_in_the_wrong_partition_is_reported_until_the_topic_has_a_p
 async fn a_replica_with_a_stale_partitioner_config_rejects_a_misplaced_key() {
     let root = tempfile::tempdir().expect("a directory");
     let nodes = three_nodes(root.path()).await;
-    let partitioner = Some(node_core::topic_config::Partitioner::Crc32);
+    let partitioner = Some(Partitioner::Crc32);
     create_topic(&nodes[0], "t", 2, TopicConfig { partitioner, ..indexed() }).await;
-    let wrong = 1 - Partition::of_key(partitioner, b"21", 2);
+    let wrong = 1 - Partitioner::partition_of(partitioner, b"21", 2);
     let try_append = async || {
         let node = leader(&nodes, "t", wrong).await;
         // Restore the replica's initial config, as a restart does if the partitioner was set after

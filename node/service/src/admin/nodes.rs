@@ -9,16 +9,16 @@ use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState, Move,
 use quipu_proto::v1;
 use tokio::time::Instant;
 
+use crate::RequestContext;
+use crate::error::ApiError;
+use crate::route;
 use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
-use node_service::RequestContext;
-use node_service::error::ApiError;
-use node_service::route;
 
 /// Names the proposal in error messages.
 const CHANGES: &str = "the standing of the node";
 
-pub(super) async fn describe(
+pub async fn describe(
     ctx: &RequestContext,
     request: &v1::DescribeNodesRequest,
 ) -> Result<v1::DescribeNodesResponse, ApiError> {
@@ -39,7 +39,7 @@ pub(super) async fn describe(
     Ok(v1::DescribeNodesResponse { nodes })
 }
 
-pub(super) async fn drain(
+pub async fn drain(
     ctx: &RequestContext,
     request: &v1::DrainNodeRequest,
 ) -> Result<v1::DrainNodeResponse, ApiError> {
@@ -47,7 +47,7 @@ pub(super) async fn drain(
     Ok(v1::DrainNodeResponse { node })
 }
 
-pub(super) async fn resume(
+pub async fn resume(
     ctx: &RequestContext,
     request: &v1::ResumeNodeRequest,
 ) -> Result<v1::ResumeNodeResponse, ApiError> {
@@ -61,7 +61,7 @@ pub(super) async fn resume(
     Ok(v1::ResumeNodeResponse { node })
 }
 
-pub(super) async fn remove(
+pub async fn remove(
     ctx: &RequestContext,
     request: &v1::RemoveNodeRequest,
 ) -> Result<v1::RemoveNodeResponse, ApiError> {
@@ -88,7 +88,7 @@ pub(super) async fn remove(
     Ok(v1::RemoveNodeResponse { node: Some(status), moves: moves_of(&planned) })
 }
 
-pub(super) async fn cancel(
+pub async fn cancel(
     ctx: &RequestContext,
     request: &v1::CancelRemovalRequest,
 ) -> Result<v1::CancelRemovalResponse, ApiError> {

@@ -9,17 +9,16 @@ use quipu_proto::v1;
 use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
-use super::super::convert;
+use crate::RequestContext;
+use crate::error::ApiError;
+use crate::names::{self, TopicPartition};
+use crate::{replicas, route};
 use node_partition::{Partition, PartitionView};
 use node_raft::Role;
 use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
-use node_service::RequestContext;
-use node_service::error::ApiError;
-use node_service::names::{self, TopicPartition};
-use node_service::{replicas, route};
 
-pub(super) async fn describe(
+pub async fn describe(
     ctx: &RequestContext,
     request: &v1::DescribeReplicaRequest,
 ) -> Result<v1::DescribeReplicaResponse, ApiError> {
@@ -45,7 +44,7 @@ pub(super) async fn describe(
         chain_hash_offset: offset,
         bytes: view.bytes_kept,
         producers: u64::try_from(view.producers).unwrap_or(u64::MAX),
-        staleness_ms: partition.lag().map(convert::ms_rounded_up),
+        staleness_ms: partition.lag().map(crate::ms_rounded_up),
     })
 }
 
@@ -70,7 +69,7 @@ fn role_name(role: Role) -> &'static str {
     }
 }
 
-pub(super) async fn move_leader(
+pub async fn move_leader(
     ctx: &RequestContext,
     request: &v1::MoveLeaderRequest,
 ) -> Result<v1::MoveLeaderResponse, ApiError> {

@@ -8,12 +8,12 @@ use node_core::ids::ReplicaId;
 use node_core::metadata::MetadataState;
 use quipu_proto::v1;
 
+use crate::RequestContext;
+use crate::error::ApiError;
 use node_raft::{GroupStatus, Role};
 use node_replica::cluster_node::ClusterNode;
-use node_service::RequestContext;
-use node_service::error::ApiError;
 
-pub(super) fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, ApiError> {
+pub fn inspect(ctx: &RequestContext) -> Result<v1::InspectNodeResponse, ApiError> {
     let cluster_node = ctx.cluster_node()?;
     let metadata = cluster_node.metadata();
     let mut led = Vec::new();

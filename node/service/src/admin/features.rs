@@ -5,15 +5,13 @@ use node_core::features::FeatureLevel;
 use quipu_proto::v1;
 use tokio::time::Instant;
 
+use crate::RequestContext;
+use crate::error::ApiError;
+use crate::route;
 use node_replica::levels;
 use node_runtime::limits;
-use node_service::RequestContext;
-use node_service::error::ApiError;
-use node_service::route;
 
-pub(super) async fn describe(
-    ctx: &RequestContext,
-) -> Result<v1::DescribeFeaturesResponse, ApiError> {
+pub async fn describe(ctx: &RequestContext) -> Result<v1::DescribeFeaturesResponse, ApiError> {
     let cluster_node = ctx.cluster_node()?;
     let metadata =
         route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
@@ -33,7 +31,7 @@ pub(super) async fn describe(
     })
 }
 
-pub(super) async fn finalize(
+pub async fn finalize(
     ctx: &RequestContext,
     request: &v1::FinalizeLevelRequest,
 ) -> Result<v1::FinalizeLevelResponse, ApiError> {

@@ -9,13 +9,13 @@ use node_core::metadata::{Change, MetadataState, PlaceGroup, rebalance};
 use quipu_proto::v1;
 use tokio::time::Instant;
 
+use crate::RequestContext;
+use crate::error::ApiError;
+use crate::replicas::{self, Reassignment, is_moving, label, nodes};
+use crate::{names, route};
 use node_runtime::limits;
-use node_service::RequestContext;
-use node_service::error::ApiError;
-use node_service::replicas::{self, Reassignment, is_moving, label, nodes};
-use node_service::{names, route};
 
-pub(super) async fn plan(
+pub async fn plan(
     ctx: &RequestContext,
     request: &v1::PlanRebalanceRequest,
 ) -> Result<v1::PlanRebalanceResponse, ApiError> {
@@ -84,7 +84,7 @@ fn leader_moves(
     moves.collect()
 }
 
-pub(super) async fn place(
+pub async fn place(
     ctx: &RequestContext,
     request: &v1::PlaceReplicasRequest,
 ) -> Result<v1::PlaceReplicasResponse, ApiError> {
@@ -102,18 +102,18 @@ pub(super) async fn place(
     Ok(v1::PlaceReplicasResponse {})
 }
 
-pub(super) async fn move_replicas(
+pub async fn move_replicas(
     ctx: &RequestContext,
     request: &v1::MoveReplicasRequest,
 ) -> Result<v1::MoveReplicasResponse, ApiError> {
-    let cluster_node = ctx.cluster_node()?;
+    let node = ctx.local_node()?;
     let name = names::partition(&request.topic, request.partition)?;
     let deadline = Instant::now() + limits::CALL_WITHIN;
-    replicas::reassign(&cluster_node, &name, &request.nodes, deadline).await?;
+    replicas::reassign(&node, &name, &request.nodes, deadline).await?;
     Ok(v1::MoveReplicasResponse {})
 }
 
-pub(super) async fn list_moves(ctx: &RequestContext) -> Result<v1::ListMovesResponse, ApiError> {
+pub async fn list_moves(ctx: &RequestContext) -> Result<v1::ListMovesResponse, ApiError> {
     let moves = replicas::reassignments(ctx).await?.into_iter().map(|moved| {
         let Reassignment { partition, nodes, adding, removing } = moved;
         let (topic, partition) = (partition.topic.to_string(), partition.number);

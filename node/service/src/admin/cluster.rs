@@ -7,26 +7,26 @@ use node_core::cluster_report::{
     ClusterReport, Finding, Severity, findings, mixed_versions, name_of, not_served,
 };
 use node_core::features::FeatureLevel;
-use node_core::ids::{GroupId, NodeUuid};
+use node_core::ids::{GroupId, NodeAddress, NodeUuid};
 use node_core::metadata::{GroupKind, MetadataState, NodeRecord, NodeState};
 use quipu_proto::peer::v1::Concern;
 use quipu_proto::v1;
 
-use super::super::convert;
+use crate::RequestContext;
+use crate::access::{self, Meter};
+use crate::error::ApiError;
 use node_raft::Role;
 use node_replica::cluster_node::ClusterNode;
-use node_service::access::{self, Meter};
-use node_service::error::ApiError;
-use node_service::{RequestContext, cluster};
+use node_runtime::limits;
 
 /// The most groups that one problem names.
 const GROUPS_NAMED_MAX: usize = 5;
 
-pub(super) async fn init(
+pub async fn init(
     ctx: &RequestContext,
     request: v1::InitClusterRequest,
 ) -> Result<v1::InitClusterResponse, ApiError> {
-    let addresses = convert::addresses(request.addresses)?;
+    let addresses = valid_addresses(request.addresses)?;
     let formed = ctx.unless_stopped(async {
         let formed = ctx.bootstrap.init_cluster(addresses).boxed().await;
         formed.map_err(|failure| ApiError::of_bootstrap(&failure))
@@ -34,7 +34,27 @@ pub(super) async fn init(
     Ok(v1::InitClusterResponse { cluster_id: formed.await?.to_string() })
 }
 
-pub(super) fn describe(ctx: &RequestContext) -> Result<v1::DescribeClusterResponse, ApiError> {
+/// Validates the addresses of the nodes that will form a cluster.
+fn valid_addresses(addresses: Vec<String>) -> Result<Vec<String>, ApiError> {
+    let count = addresses.len();
+    if !(1..=limits::JOIN_ADDRESSES_MAX).contains(&count) {
+        return Err(ApiError::invalid(format!(
+            "addresses: name every node that shall form the cluster, 1 to {}, not {count}",
+            limits::JOIN_ADDRESSES_MAX
+        )));
+    }
+    for address in &addresses {
+        let valid = address.parse::<NodeAddress>();
+        valid.map_err(|error| ApiError::invalid(format!("addresses: {error}")))?;
+    }
+    Ok(addresses)
+}
+
+pub async fn latency(ctx: &RequestContext) -> Result<v1::DescribeLatencyResponse, ApiError> {
+    Ok(ctx.cluster_node()?.cluster_latency().await)
+}
+
+pub fn describe(ctx: &RequestContext) -> Result<v1::DescribeClusterResponse, ApiError> {
     let asked_node = ctx.node_ctx.label.0;
     let cluster_node = match ctx.cluster_node() {
         Ok(cluster_node) => cluster_node,
@@ -47,30 +67,32 @@ pub(super) fn describe(ctx: &RequestContext) -> Result<v1::DescribeClusterRespon
         }
         Err(error) => return Err(error),
     };
-    let load = load(&cluster_node, &cluster_node.metadata());
+    let metadata = cluster_node.metadata();
+    let load = load(&cluster_node, &metadata);
     let silent = cluster_node.liveness().silent();
-    let cluster = cluster::describe(&cluster_node);
-    let nodes = cluster.nodes.into_iter().map(|node| {
-        let load = load.get(&node.uuid).copied().unwrap_or_default();
+    let nodes = metadata.members().map(|(uuid, node)| {
+        let load = load.get(&uuid).copied().unwrap_or_default();
         v1::NodeInfo {
             node_id: node.label.0,
-            uuid: node.uuid.to_string(),
-            address: ctx.advertised(node.address),
-            alive: node.alive,
+            uuid: uuid.to_string(),
+            address: ctx.advertised(node.address.to_string()),
+            alive: cluster_node.liveness().is_alive(uuid),
             leaders: load.leaders,
             replicas: load.replicas,
-            version: node.version,
+            version: node.version.build().to_owned(),
             standing: standing_of(node.node_state).into(),
-            rack: node.rack.unwrap_or_default(),
-            silent: silent.as_ref().map(|silent| silent.contains(&node.uuid)),
+            rack: node.rack.as_ref().map(ToString::to_string).unwrap_or_default(),
+            silent: silent.as_ref().map(|silent| silent.contains(&uuid)),
         }
     });
+    let leader = cluster_node.leader_of(GroupId::METADATA);
+    let leader = leader.and_then(|(replica, _)| cluster_node.label_of(replica.node));
     Ok(v1::DescribeClusterResponse {
-        cluster_id: cluster.id.map(|id| id.to_string()).unwrap_or_default(),
+        cluster_id: metadata.cluster_id().map(|id| id.to_string()).unwrap_or_default(),
         asked_node,
         nodes: nodes.collect(),
         window_bytes: ctx.window(Meter::BytesIn),
-        metadata_leader: cluster.metadata_leader.map_or(0, |label| label.0),
+        metadata_leader: leader.map_or(0, |label| label.0),
     })
 }
 
@@ -108,7 +130,7 @@ fn load(cluster_node: &ClusterNode, metadata: &MetadataState) -> BTreeMap<NodeUu
     load
 }
 
-pub(super) async fn health(
+pub async fn health(
     ctx: &RequestContext,
     request: &v1::HealthRequest,
 ) -> Result<v1::HealthResponse, ApiError> {

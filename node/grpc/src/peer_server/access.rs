@@ -6,8 +6,7 @@ use quipu_proto::peer::v1 as pb;
 use quipu_proto::peer::v1::warden_server::Warden;
 use tonic::{Request, Response, Status};
 
-use super::status::answer;
-use crate::status::IntoGrpc as _;
+use crate::status::{IntoGrpc as _, answer};
 use node_replica::cluster_node::ClusterNode;
 use node_service::RequestContext;
 use node_service::access::{background, findings};
@@ -62,11 +61,6 @@ impl PeerAccessService {
     }
 
     fn cluster_node(&self, cluster_id: &[u8]) -> Result<Arc<ClusterNode>, Status> {
-        let cluster_node = self.0.cluster_node().map_err(ApiError::into_status)?;
-        if cluster_node.cluster_id().0.as_bytes() == cluster_id {
-            Ok(cluster_node)
-        } else {
-            Err(ApiError::invalid("this node is of another cluster").into_status())
-        }
+        self.0.cluster_node_of(cluster_id).map_err(ApiError::into_status)
     }
 }
