@@ -17,14 +17,17 @@ const POLLS_MAX: usize = 300;
 
 pub(super) struct OldRecords<'a> {
     client: &'a Client,
-    /// Whether the old release has accepted `cleanup.policy=compact`.
+    /// Whether the old release has accepted `cleanup.policy=compact` without compacting.
     has_policy: bool,
+    old_can_erase: bool,
 }
 
 impl<'a> OldRecords<'a> {
     /// Stores two keys in turns, in small entries and then in large ones.
     pub(super) async fn append(client: &'a Client) -> anyhow::Result<Self> {
-        let has_policy = level(client).await? >= u32::from(FeatureLevel::KAFKA.0);
+        let level = level(client).await?;
+        let old_can_erase = level >= u32::from(FeatureLevel::BLOCKS.0);
+        let has_policy = level >= u32::from(FeatureLevel::KAFKA.0) && !old_can_erase;
         let mut topic = NewTopic { replication_factor: 3, ..NewTopic::new(TOPIC, 1) };
         topic.configs.extend(has_policy.then(|| ("cleanup.policy".into(), "compact".into())));
         client.admin().create_topic(topic).await?;
@@ -33,10 +36,13 @@ impl<'a> OldRecords<'a> {
                 AppendRecord { key: Some(key.into()), ..AppendRecord::new(vec![7; bytes]) };
             client.append(TOPIC, 0, vec![record], retried(client).await?).await?;
         }
-        Ok(Self { client, has_policy })
+        Ok(Self { client, has_policy, old_can_erase })
     }
 
     pub(super) async fn check_before_finalizing(&self) -> anyhow::Result<()> {
+        if self.old_can_erase {
+            return Ok(());
+        }
         match self.client.admin().erase(TOPIC, ERASED, true).await {
             Err(error) if error.code() == Code::Server(ErrorCode::NotSupported) => Ok(()),
             other => bail!("an erasure before its level: {other:?}"),
