@@ -73,7 +73,7 @@ spec:
                 matchLabels: { app: quipu }
       containers:
         - name: quipud
-          image: registry.example/quipud:0.3.0 # CHANGE: built from docs/operating/Containerfile
+          image: registry.example/quipud:0.4.0 # CHANGE: built from docs/operating/Containerfile
           # Nodes count from 1, pods from 0.
           command: [sh, -c, 'export QUIPUD_NODE_ID=$((${POD##*-} + 1)); exec quipud']
           env:
@@ -128,7 +128,7 @@ spec:
       enableServiceLinks: false
       containers:
         - name: init
-          image: registry.example/quipud:0.3.0 # CHANGE: as above
+          image: registry.example/quipud:0.4.0 # CHANGE: as above
           command: [quipu, cluster, init]
           env:
             - { name: QUIPU_NODES, value: "quipu-0.quipu:9400,quipu-1.quipu:9400,quipu-2.quipu:9400" }
