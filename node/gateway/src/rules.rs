@@ -9,6 +9,7 @@ use tokio::time::timeout;
 use crate::error::IntoApiError as _;
 use crate::session::Session;
 use node_service::ApiResult;
+use node_service::access::Operation;
 use node_service::error::ApiError;
 
 /// Anybody who may write to the topic of the tasks can make them many.
@@ -16,6 +17,7 @@ const MEASURED_WITHIN: Duration = Duration::from_secs(10);
 
 impl Session {
     pub async fn rules(&self, name: &str) -> ApiResult<Flow> {
+        self.topic(Operation::Read, &format!("{name}.tasks")).await?;
         let measured = async {
             let mut flow = Flow::stored(&self.client, name).await?;
             flow.measure(&self.client, name).await.map(|()| flow)

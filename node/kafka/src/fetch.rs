@@ -37,7 +37,7 @@ use node_runtime::limits;
 use node_service::RequestContext;
 use node_service::access::{self, Meter, Operation};
 use node_service::error::ApiError;
-use node_service::local::LocalReplica;
+use node_service::local::PartitionReplica;
 use node_service::names::TopicPartition;
 use node_service::read::{self, Fetch, Fetched, Isolation, Level, Reservation};
 
@@ -66,7 +66,7 @@ struct FetchState<'a> {
 
 /// A replica's state when it was read, so that the fetch can wait for a change.
 struct ObservedReplica {
-    partition: LocalReplica,
+    partition: PartitionReplica,
     high_watermark: u64,
     was_leader: bool,
     /// Whether offsets were read, but the consumer gets no record of them.
@@ -378,7 +378,7 @@ async fn read(
 /// Reads the only partition of a request, with read-ahead.
 async fn read_sequentially(
     reading: &mut FetchState<'_>,
-    partition: &LocalReplica,
+    partition: &PartitionReplica,
     fetch: &Fetch,
 ) -> Result<Fetched, ResponseError> {
     let ctx = reading.ctx;

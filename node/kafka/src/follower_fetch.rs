@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::read_replica::{self, ReadReplica};
 use super::{errors, metadata};
-use node_service::local::{LocalNode, LocalReplica, Role};
+use node_service::local::{LocalNode, PartitionReplica, Role};
 use node_service::names::TopicPartition;
 
 /// A consumer's rack and fetch offset.
@@ -47,7 +47,7 @@ pub(super) async fn find(
 /// Returns `None` if this node is in that rack itself.
 async fn nearer(
     local_node: &LocalNode,
-    partition: &LocalReplica,
+    partition: &PartitionReplica,
     reader: Reader<'_>,
 ) -> Option<BrokerId> {
     // Only the leader can tell a consumer that its offset is out of range.

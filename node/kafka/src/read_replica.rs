@@ -5,13 +5,13 @@ use tokio::time::Instant;
 
 use super::epochs::Epochs;
 use super::errors;
-use node_service::local::{LocalNode, LocalReplica, Role};
+use node_service::local::{LocalNode, PartitionReplica, Role};
 use node_service::names::TopicPartition;
 use node_service::read::Level;
 
 /// A local replica whose leader epoch agrees with the client's.
 pub(super) struct ReadReplica {
-    pub(super) partition: LocalReplica,
+    pub(super) partition: PartitionReplica,
     pub(super) epochs: Epochs,
     pub(super) epoch: i32,
     /// The level to read at. A leader that has committed nothing in its term may not know its
@@ -33,7 +33,7 @@ pub(super) async fn find(
 pub(super) fn in_epoch(
     local_node: &LocalNode,
     name: &TopicPartition,
-    partition: LocalReplica,
+    partition: PartitionReplica,
     epoch: i32,
 ) -> Result<ReadReplica, ResponseError> {
     let metadata = local_node.metadata();

@@ -210,3 +210,54 @@ fn what_is_missing(answer: &pb::SurveyIntegrityResponse, id: u64, request: &Eras
         if stored.len() > 1 { format!(" and {} more", stored.len() - 1) } else { String::new() };
     format!("has not {step} partition {}{more}{}", worst.partition, because(&worst.failure))
 }
+
+#[cfg(test)]
+mod tests {
+    use node_core::ids::TopicId;
+    use node_core::partition::KeyDigest;
+
+    use super::*;
+
+    /// What a node lacks for erasure 5 in a topic of two partitions. Each of its replicas has a
+    /// partition, the last hidden erasure, the last removed one, and the cleaner's failure.
+    fn missing(replicas: &[(u32, u64, u64, Option<&str>)]) -> String {
+        let request = Erase {
+            topic: "people".parse().unwrap(),
+            topic_id: TopicId("07070707-0707-0707-0707-070707070707".parse().unwrap()),
+            partitions: 2,
+            key: KeyDigest([1; 16]),
+            requested_ms: 0,
+            within_ms: 0,
+        };
+        let mut answer = pb::SurveyIntegrityResponse::default();
+        for &(partition, hidden_id, removed_id, failure) in replicas {
+            answer.replicas.push(pb::ErasingReplica {
+                topic_id: vec![7; 16].into(),
+                partition,
+                hidden_id,
+                removed_id,
+                failure: failure.map(str::to_owned),
+                ..Default::default()
+            });
+        }
+        what_is_missing(&answer, 5, &request)
+    }
+
+    #[test]
+    fn an_open_erasure_names_the_replica_that_is_furthest_behind() {
+        assert_eq!(missing(&[(0, 5, 5, None), (1, 6, 6, None)]), "has not swept its files");
+        assert_eq!(
+            missing(&[(0, 5, 4, None), (1, 5, 4, Some("no room"))]),
+            "has not rewritten partition 1 and 1 more: no room"
+        );
+        assert_eq!(
+            missing(&[(0, 5, 4, Some("no room")), (1, 4, 4, None)]),
+            "has not hidden the key in partition 1 and 1 more"
+        );
+    }
+
+    #[test]
+    fn a_partition_that_was_added_later_holds_no_erasure_up() {
+        assert_eq!(missing(&[(2, 0, 0, None)]), "has not swept its files");
+    }
+}

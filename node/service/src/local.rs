@@ -25,7 +25,7 @@ use node_replica::cluster_node::ClusterNode;
 pub struct LocalNode(pub(crate) Arc<ClusterNode>);
 
 /// This node's replica of a partition.
-pub struct LocalReplica(Arc<Partition>);
+pub struct PartitionReplica(Arc<Partition>);
 
 impl RequestContext {
     /// Fails if the node is starting, stopping or in no cluster.
@@ -89,22 +89,30 @@ impl LocalNode {
     }
 
     /// `None` unless this node has the replica open.
-    pub fn open_replica(&self, group: GroupId) -> Option<LocalReplica> {
-        self.0.registry().partition(group).map(LocalReplica)
+    pub fn open_replica(&self, group: GroupId) -> Option<PartitionReplica> {
+        self.0.registry().partition(group).map(PartitionReplica)
     }
 
     /// Fails with the leader's address if this node has no replica.
-    pub async fn replica(&self, name: &TopicPartition, until: Instant) -> ApiResult<LocalReplica> {
-        route::partition(&self.0, name, until).await.map(LocalReplica)
+    pub async fn replica(
+        &self,
+        name: &TopicPartition,
+        until: Instant,
+    ) -> ApiResult<PartitionReplica> {
+        route::partition(&self.0, name, until).await.map(PartitionReplica)
     }
 
     /// Fails with the leader's address if this node does not lead.
-    pub async fn leader(&self, name: &TopicPartition, until: Instant) -> ApiResult<LocalReplica> {
-        route::leader_partition(&self.0, name, until).await.map(LocalReplica)
+    pub async fn leader(
+        &self,
+        name: &TopicPartition,
+        until: Instant,
+    ) -> ApiResult<PartitionReplica> {
+        route::leader_partition(&self.0, name, until).await.map(PartitionReplica)
     }
 }
 
-impl LocalReplica {
+impl PartitionReplica {
     pub fn group(&self) -> GroupId {
         self.0.group()
     }

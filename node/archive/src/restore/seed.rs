@@ -318,3 +318,27 @@ fn erase_steps<'a>(
     let step = |keys: &[_]| CleanStep::Erase { topic, keys: keys.to_vec() };
     Ok(Vec::from_iter(keys).chunks(ERASURES_OPEN_MAX).map(step).collect())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_hides_more_erased_keys_than_one_command_takes() {
+        let key = ErasedKey { digest: vec![9; 16].into(), ..ErasedKey::default() };
+        let ids = 1..=ERASURES_OPEN_MAX as u64 + 1;
+        let mut hidden = Vec::new();
+        for step in erase_steps(&[3; 16], ids.clone().map(|id| (id, &key))).unwrap() {
+            let CleanStep::Erase { topic, keys } = step else { panic!("{step:?}") };
+            assert_eq!(topic, TopicId(Uuid::from_bytes([3; 16])));
+            assert!(keys.len() <= ERASURES_OPEN_MAX, "{} keys", keys.len());
+            hidden.extend(keys);
+        }
+        assert_eq!(hidden, Vec::from_iter(ids.map(|id| (id, KeyDigest([9; 16])))));
+    }
+
+    #[test]
+    fn a_malformed_salt_fails_the_restore() {
+        assert!(erase_steps(&[3; 15], [].into_iter()).is_err());
+    }
+}
