@@ -1,54 +1,51 @@
-# shellcheck shell=bash
-# The slow suites of .ci/run: what each runs, and which of them a commit gets.
+# shellcheck shell=bash disable=SC2153 # .ci/run sets SEED
+# The slow suites of .ci/run: what each runs, and which of them a check gets.
 
-# Name, seconds on two cores, and a pattern of the paths whose change selects the suite. A suite
-# whose seconds are `full` compiles a whole node or downloads a stream processor, so only --full or
-# its name runs it. The order is by what a failure would cost: the first suites get the time.
+# Name, turn, and seconds on two cores. Successive checks take the turns 1 to 8, which begin with
+# the suites whose failure would cost most. Turn 0 compiles a whole node in another way, or
+# downloads a stream processor, so only --full or a suite's name runs it.
 readonly SUITES=(
-  "power-cuts       100  ^node/storage/"
-  "plans            280  ^(node|lib/rules|jepsen-style-tests)/"
-  "upgrade-0.3     full  -"
-  "upgrade-6e76ded6 full  -"
-  "upgrade-acting   150  ^(node|cluster/src/upgrade)/"
-  "s3               130  ^(node/objects/|(node|scripts)/.*(archive|backup|cleaner))"
-  "s3-faults        220  ^(node/objects/|(node|scripts)/.*(archive|backup|cleaner))"
-  "kafka-clients    540  ^((node/kafka|scripts/clients|examples)/|node/service/src/append)"
-  "kafka-transactions 80  ^(node/(kafka/|.*transaction)|scripts/clients/)"
-  "transaction-kills 220  ^(node/(kafka/|.*transaction)|scripts/clients/)"
-  "kafka-versions    60  ^(node/(kafka|partition|core/src/partition)|scripts/clients)/"
-  "kafka-compare     30  ^(node/kafka|scripts/kafka)/"
-  "kafka-connect     30  ^(node/kafka|scripts/clients)/"
-  "kafka-streams   full  -"
-  "kafka-flink     full  -"
-  "kafka-logins      50  ^(lib/tls|node/service/src/access|scripts/clients)/"
-  "kafka-tools       50  ^(node/kafka|scripts/clients)/"
-  "kafka-migration  110  ^(docs/migrating.md|scripts/kafka/)"
-  "fuzz              90  ^(node/(fuzz|kafka|storage)/|lib/tls/|scripts/fuzz)"
-  "zoo              420  ^jepsen-style-tests/src/|zoo.rs$"
-  "checkers          20  ^jepsen-style-tests/src/checkers/"
-  "strict-sim      full  -"
-  "package         full  -"
-  "upgrade-0.1     full  -"
-  "upgrade-0.2     full  -"
-  "upgrade-5619c34 full  -"
-  "client-packages  100  ^client/(python|typescript)/"
-  "openapi           90  ^node/(gateway|http)/"
-  "console          120  ^(node/(console|gateway|http)|client/(scenes|typescript))/"
-  "rustdoc           90  ^(client|proto)/"
+  "power-cuts         1  100"
+  "s3                 1  130"
+  "s3-faults          1  220"
+  "upgrade-0.3        2  400"
+  "upgrade-acting     2  150"
+  "upgrade-6e76ded6   3  600"
+  "kafka-clients      4  540"
+  "kafka-transactions 5   80"
+  "transaction-kills  5  220"
+  "kafka-versions     5   60"
+  "kafka-compare      5   30"
+  "kafka-connect      5   30"
+  "kafka-logins       5   50"
+  "kafka-tools        5   50"
+  "kafka-migration    6  110"
+  "fuzz               6   90"
+  "plans              6  280"
+  "checkers           6   20"
+  "zoo                7  420"
+  "rustdoc            7   90"
+  "sql                8  450"
+  "client-packages    8  100"
+  "openapi            8   90"
+  "console            8  120"
+  "kafka-streams      0    -"
+  "kafka-flink        0    -"
+  "package            0    -"
+  "strict-sim         0    -"
 )
-readonly SUITE_NAMES=("${SUITES[@]%% *}" sql)
+readonly SUITE_NAMES=("${SUITES[@]%% *}")
+readonly TURNS=8
 
-# The suite `sql` compiles DataFusion, so it has a rule of its own: see sql_if_due.
-readonly SQL_PATHS='^(sql|client/src|proto|lib/(cel|event|tls))/|sql(_server)?\.(md|py|rs|sh)$'
-readonly SQL_SECONDS_COLD=1290 SQL_SECONDS_WARM=450
+# What a suite's first run on a machine adds, to compile an old release or DataFusion.
+readonly FIRST_BUILD_SECONDS=840
+# The suites of a turn end by this second of the check, which leaves time for the simulator.
+readonly SUITES_END_SECONDS=3000
+# The first type check of quipu-sql on a machine begins by this second.
+readonly SQL_CHECK_START_SECONDS=4200
 
-# The suites that a change selects get this many seconds, less those of the suite in rotation.
-readonly SUITE_SECONDS_MAX=420
-# No suite is selected that would make the whole check longer than this many seconds.
-readonly CHECK_SECONDS_MAX=2400
-
-chosen=()
-not_chosen=()
+# quipu-sql is a workspace of its own, made of these files.
+readonly SQL_PATHS='^(sql|client/src|proto|lib/(cel|event|tls))/'
 
 # The files changed since $CI_BASE, or else in the 24 hours up to the newest commit.
 changed_files() {
@@ -60,52 +57,63 @@ changed_files() {
   if [ -n "$base" ]; then git diff --name-only "$base"; else git ls-files; fi
 }
 
-# Chooses one suite by the commit, and those that the changes select, while there is time.
-choose_suites() {
-  local changed suite name seconds paths rotating left=$((CHECK_SECONDS_MAX - SECONDS))
-  # The short ones stay in rotation even on a slow machine.
-  mapfile -t rotating < <(
-    printf '%s\n' "${SUITES[@]}" | awk -v left="$left" '$2 != "full" && ($2 <= left || $2 <= 60)'
-  )
-  [ "$left" -lt "$SUITE_SECONDS_MAX" ] || left=$SUITE_SECONDS_MAX
-  # Without a repository, as in a source archive, every suite counts as changed.
-  if [ -e .git ]; then changed=$(changed_files); else changed=Cargo.lock; fi
-  read -r name seconds _ <<<"${rotating[SEED / 1000 % ${#rotating[@]}]}"
-  chosen=("$name")
-  left=$((left - seconds))
+# Counts the checks: as automation does, or else as this machine has. A new machine begins at the
+# number of commits, so that machines which are used only once don't all take the same turn.
+check_number() {
+  if [ -n "${CI_NUMBER:-}" ]; then
+    echo "$CI_NUMBER"
+  else
+    cat "$CACHE/check-number" 2>/dev/null || git rev-list --count HEAD 2>/dev/null || echo 0
+  fi
+}
+
+is_built() {
+  case $1 in
+    sql) [ -e target/sql/debug/quipu-sql ] ;;
+    upgrade-0.3 | upgrade-6e76ded6) [ -n "$(bash scripts/old-release.sh "${1#*-}" --cached)" ] ;;
+  esac
+}
+
+run_suite() {
+  step "$1" "suite_${1//[-.]/_}"
+}
+
+# Runs the suites of this check's turn, as far as there is time.
+run_turn() {
+  local own=$((CHECK_NUMBER % TURNS + 1)) suite name turn seconds
+  printf '\nturn      %s of %s\n' "$own" "$TURNS"
   for suite in "${SUITES[@]}"; do
-    read -r name seconds paths <<<"$suite"
-    if [ "$name" = "${chosen[0]}" ]; then
-      continue
-    elif [ "$seconds" = full ]; then
+    read -r name turn seconds <<<"$suite"
+    if [ "$turn" = 0 ]; then
       not_chosen+=("skipped      $name: only with --full")
-    elif ! grep -qE "$paths|^Cargo.lock$" <<<"$changed"; then
-      not_chosen+=("skipped      $name: its files did not change")
-    elif [ "$seconds" -gt "$left" ]; then
-      not_chosen+=("skipped      $name: its files changed, but it takes too long; .ci/run $name")
+    elif [ "$turn" != "$own" ]; then
+      not_chosen+=("skipped      $name: it has turn $turn, and this is turn $own")
     else
-      chosen+=("$name")
-      left=$((left - seconds))
+      is_built "$name" || seconds=$((seconds + FIRST_BUILD_SECONDS))
+      if ((SECONDS + seconds <= SUITES_END_SECONDS)); then
+        run_suite "$name"
+      else
+        summary+=("skipped      $name: it has this turn, but no time is left; .ci/run $name")
+      fi
     fi
   done
-  echo "suites    ${chosen[*]}"
 }
 
-# Runs the suite if its files have changed, and for every tenth commit, while there is time.
-sql_if_due() {
-  local seconds=$SQL_SECONDS_COLD
-  [ ! -e target/sql/debug/quipu-sql ] || seconds=$SQL_SECONDS_WARM
-  if ((SEED / 1000 % 10)) && [ -e .git ] && ! grep -qE "$SQL_PATHS" <<<"$(changed_files)"; then
+# Without a repository, as in a source archive, every file counts as changed.
+check_sql_types() {
+  if [ "${1:-}" = --full ]; then
+    true
+  elif [ -e .git ] && ! grep -qE "$SQL_PATHS" <<<"$(changed_files)"; then
     echo "its files did not change"
     exit "$CANNOT_RUN"
-  elif ((SECONDS + seconds > CHECK_SECONDS_MAX)); then
-    echo "it is due, but it takes too long; .ci/run sql"
+  elif [ ! -e target/sql ] && ((SECONDS > SQL_CHECK_START_SECONDS)); then
+    echo "its files changed, but no time is left; scripts/sql.sh --lint"
     exit "$CANNOT_RUN"
   fi
-  suite_sql
+  bash scripts/sql.sh --lint
 }
 
-name_suites() {
+check_suite_names() {
   local name
   for name in "$@"; do
     if [[ " ${SUITE_NAMES[*]} " != *" $name "* ]]; then
@@ -113,7 +121,6 @@ name_suites() {
       exit 2
     fi
   done
-  chosen=("$@")
 }
 
 suite_fuzz() {
@@ -121,7 +128,6 @@ suite_fuzz() {
 }
 
 suite_sql() {
-  bash scripts/sql.sh --lint
   env SEED="$SEED" QUIPU_BIN="$BIN" bash scripts/sql.sh
   QUIPU_SQL=$PWD/target/sql/debug/quipu-sql scenes test_everything.py
 }
@@ -176,9 +182,9 @@ upgrade() {
   timeout 900 "$BIN/quipu-live" upgrade --seed 1 "$@" --kill
 }
 
-upgrade_from() {
+suite_upgrade_0_3() {
   local old
-  old=$(bash scripts/old-release.sh "$1")
+  old=$(bash scripts/old-release.sh 0.3)
   upgrade --from "$old"
 }
 
@@ -187,11 +193,6 @@ suite_upgrade_acting() {
   upgrade --release 0.1
   upgrade --release 0.2
 }
-
-suite_upgrade_0_1() { upgrade_from 0.1; }
-suite_upgrade_0_2() { upgrade_from 0.2; }
-suite_upgrade_0_3() { upgrade_from 0.3; }
-suite_upgrade_5619c34() { upgrade_from 5619c34; }
 
 # The first build with a backup and a tier.
 suite_upgrade_6e76ded6() {

@@ -38,4 +38,5 @@ jobs:
         with: { init-shell: none }
       - run: bash .ci/run ${{ github.event_name == 'schedule' && '--full' || '' }}
         env:
+          CI_NUMBER: ${{ github.run_number }}
           CI_BASE: ${{ github.event.pull_request.base.sha }}
