@@ -113,6 +113,8 @@ def test_the_erasure_of_a_late_copy_hurries_if_that_of_its_original_does(cluster
     assert until(is_done) if flags else not is_done()
 
 
+# The test reads the outputs while the rule commits them.
+@pytest.mark.filterwarnings("ignore:an open transaction holds")
 @pytest.mark.parametrize("is_running", [True, False])
 def test_a_rule_forgets_the_key_and_begins_it_anew(cluster, is_running):
     topic = cluster.topic(1)
