@@ -2,7 +2,7 @@
 
 import { segment } from "client/encoding";
 import { href, type Params } from "../address";
-import { useGet } from "../api";
+import { send, useGet, useLoad } from "../api";
 import { compact, count } from "../format";
 import { type Columns, Loaded, Table } from "../table";
 
@@ -69,7 +69,10 @@ function Files() {
 
 function Flow({ name }: { name: string }) {
   const group = `/v1/groups/${segment(name)}`;
-  const flow = useGet<{ rules: Rule[] }>(`${group}/rules`, {}, 1_000);
+  // The console's own parser would keep a rate such as 0.0 as text.
+  const measure = (signal: AbortSignal) =>
+    send<{ rules: Rule[] }>("GET", `${group}/rules`, { signal, parseJson: JSON.parse });
+  const flow = useLoad(name, measure, 1_000);
   const runners = useGet<{ members: unknown[] }>(group, {}, 2_000);
   return (
     <>
