@@ -5,9 +5,9 @@
 # the suites whose failure would cost most. Turn 0 compiles a whole node in another way, or
 # downloads a stream processor, so only --full or a suite's name runs it.
 readonly SUITES=(
-  "power-cuts         1  100"
-  "s3                 1  130"
-  "s3-faults          1  220"
+  "power-cuts         1   30"
+  "s3                 1  190"
+  "s3-faults          1  270"
   "upgrade-0.3        2  400"
   "upgrade-acting     2  150"
   "upgrade-6e76ded6   3  600"
@@ -45,7 +45,7 @@ readonly SUITES_END_SECONDS=3000
 readonly SQL_CHECK_START_SECONDS=4200
 
 # quipu-sql is a workspace of its own, made of these files.
-readonly SQL_PATHS='^(sql|client/src|proto|lib/(cel|event|tls))/'
+readonly SQL_PATHS='^(sql|client/src|proto|lib/(cel|event|tls))/|^Cargo.toml$'
 
 # The files changed since $CI_BASE, or else in the 24 hours up to the newest commit.
 changed_files() {
@@ -78,9 +78,10 @@ run_suite() {
   step "$1" "suite_${1//[-.]/_}"
 }
 
-# Runs the suites of this check's turn, as far as there is time.
+# Runs the suites of this check's turn, as far as there is time. It adds up their planned seconds,
+# since some first wait for the simulator's build, which the check needs anyway.
 run_turn() {
-  local own=$((CHECK_NUMBER % TURNS + 1)) suite name turn seconds
+  local own=$((CHECK_NUMBER % TURNS + 1)) end=$SECONDS suite name turn seconds
   printf '\nturn      %s of %s\n' "$own" "$TURNS"
   for suite in "${SUITES[@]}"; do
     read -r name turn seconds <<<"$suite"
@@ -90,7 +91,8 @@ run_turn() {
       not_chosen+=("skipped      $name: it has turn $turn, and this is turn $own")
     else
       is_built "$name" || seconds=$((seconds + FIRST_BUILD_SECONDS))
-      if ((SECONDS + seconds <= SUITES_END_SECONDS)); then
+      if ((end + seconds <= SUITES_END_SECONDS)); then
+        end=$((end + seconds))
         run_suite "$name"
       else
         summary+=("skipped      $name: it has this turn, but no time is left; .ci/run $name")
