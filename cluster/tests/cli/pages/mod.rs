@@ -4,7 +4,7 @@
 //! directory, page after page and with nothing reset in between, unless a second word, which is not
 //! rendered, names a requirement:
 //!
-//! - `0.1`, `secure` or `backup`: the block runs against a cluster of its own: of that release,
+//! - `0.3`, `secure` or `backup`: the block runs against a cluster of its own: of that release,
 //!   with TLS, or one that the page destroys;
 //! - `shop`: the same, beside a copy of `examples/shop`;
 //! - `build` (the source tree and minutes of time), `hosts` (several machines) or `containers`: the
@@ -30,7 +30,7 @@ use sandbox::Sandbox;
 const NEEDS: [&str; 3] = ["build", "hosts", "containers"];
 
 /// The fence word of blocks that need a cluster of this release.
-const OLD: &str = "0.1";
+const OLD: &str = "0.3";
 
 /// Marks blocks that need a cluster with TLS, and so a folder of their own.
 const SECURE: &str = "secure";
