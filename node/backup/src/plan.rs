@@ -93,7 +93,8 @@ impl Backup {
             logs.insert(group, log);
         }
         let mut committed = causes.close(&mut cuts);
-        let mut tables = Vec::from_iter(logs.iter().map(|(group, log)| log.table_at(cuts[group])));
+        let tables = logs.iter().map(|(group, log)| log.table_at(cuts[group], &groups));
+        let mut tables = Vec::from_iter(tables);
         committed.extend(tables.iter().flat_map(undelivered_commits).cloned());
         for table in &mut tables {
             committed
@@ -310,12 +311,19 @@ impl CoordinatorLog {
         }
     }
 
-    fn table_at(&self, end: u64) -> GroupTable {
+    /// Keeps the offsets of the topics with the `restored` groups. Their deletion is after the
+    /// moment, but a coordinator whose clock is behind forgets them with an earlier time.
+    fn table_at(&self, end: u64, restored: &[u32]) -> GroupTable {
         let mut table = self.base.clone();
         for (entry, command) in
             self.commands.iter().take_while(|(entry, _)| entry.position.index < end)
         {
             match command {
+                Some(GroupCommand::ForgetIncarnation { first_group: Some(group), .. })
+                    if restored.contains(&group.0) =>
+                {
+                    table.apply_blank(entry.position);
+                }
                 Some(command) => drop(table.apply(entry.position, command)),
                 None => table.apply_blank(entry.position),
             }
@@ -459,4 +467,55 @@ fn commits(table: &GroupTable, topics: &[TopicPlan], at_ms: u64) -> Vec<Bytes> {
         }));
     }
     commits
+}
+
+#[cfg(test)]
+mod tests {
+    use node_core::groups::{BoundCommit, Incarnation};
+    use node_core::ids::{TopicId, TopicName};
+    use node_core::position::RaftPosition;
+
+    use super::*;
+
+    #[test]
+    fn a_restored_topic_keeps_offsets_that_a_slow_clock_has_forgotten_before_the_moment() {
+        let topic: TopicName = "orders".parse().unwrap();
+        let first_group = GroupId::PARTITION_FIRST;
+        let offset = OffsetCommit {
+            topic: topic.clone(),
+            partition: 0,
+            offset: 7,
+            metadata: Default::default(),
+            kafka: Default::default(),
+        };
+        let commit = CommitOffsets {
+            group: "billing".parse().unwrap(),
+            offsets: vec![offset],
+            committer: None,
+            reset: false,
+            time: EntryTime::default(),
+        };
+        let incarnation = Incarnation { first_group, id: TopicId(Default::default()) };
+        let commands = [
+            GroupCommand::Bound(BoundCommit {
+                topics: [(topic.clone(), incarnation)].into(),
+                command: Box::new(GroupCommand::Commit(commit)),
+            }),
+            GroupCommand::ForgetIncarnation {
+                topic: topic.clone(),
+                first_group: Some(first_group),
+            },
+        ];
+        let commands = (1..).zip(commands).map(|(index, command)| {
+            let position = RaftPosition { term: 1, index };
+            (Entry { position, time_ms: 0, command: command.encode() }, Some(command))
+        });
+        let log = CoordinatorLog { base: GroupTable::default(), commands: commands.collect() };
+        let offset_after = |restored: u32| {
+            let table = log.table_at(3, &[restored]);
+            table.offset(&"billing".parse().unwrap(), &topic, 0).map(|at| at.offset)
+        };
+        assert_eq!(offset_after(first_group.0), Some(7));
+        assert_eq!(offset_after(first_group.0 + 1), None);
+    }
 }
