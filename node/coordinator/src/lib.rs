@@ -2,7 +2,7 @@
 //! machine is in `node_core`; this crate has what their leaders do.
 //!
 //! - `groups`: members, assignments and committed offsets.
-//! - `transactions`: decisions, markers and timeouts.
+//! - `transactions`: atomic appends, decisions, markers and timeouts.
 
 mod groups;
 mod transactions;
@@ -15,6 +15,7 @@ pub use self::groups::{
     Assignment, CoordinatorError, GroupSessions, KafkaHeartbeatRequest, LeaderClassicGroup,
     LeaderConsumerGroup,
 };
+pub use self::transactions::atomic::{AppendError, AtomicError, AtomicPlan, Participant};
 use node_cluster::ReplicaHost;
 
 /// Serves the requests for the coordinators of which this node has a replica.
@@ -23,6 +24,7 @@ pub struct Coordinators {
     sessions: GroupSessions,
     recreated: Mutex<groups::Recreated>,
     transaction_queues: transactions::Queues,
+    horizons: transactions::atomic::Horizons,
 }
 
 impl Coordinators {
@@ -32,6 +34,7 @@ impl Coordinators {
             sessions: GroupSessions::new(),
             recreated: Mutex::default(),
             transaction_queues: transactions::Queues::default(),
+            horizons: Mutex::default(),
         })
     }
 

@@ -1,7 +1,9 @@
 //! Sends the commands of transactions to the leaders of their Raft groups.
 //!
+//! - `atomic`: the two phases of an atomic append, on the node that has received it;
 //! - `leader`: what a coordinator's leader does; `orphans`: what a participant's leader does.
 
+pub(super) mod atomic;
 mod leader;
 mod orphans;
 

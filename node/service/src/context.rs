@@ -9,7 +9,6 @@ use super::error::ApiError;
 use super::filters::Filters;
 use super::unacknowledged::Unacknowledged;
 use crate::acceptor::Acceptor;
-use crate::transactions::Horizons;
 use node_partition::ReadMemory;
 use node_replica::bootstrap::ClusterBootstrap;
 use node_replica::cluster_node::{ClusterNode, NodeContext};
@@ -41,7 +40,6 @@ pub struct ServiceState {
     pub watches: ConcurrencyLimit,
     pub(super) filters: Filters,
     pub(super) unacknowledged: Unacknowledged,
-    pub(super) horizons: Horizons,
 }
 
 impl std::ops::Deref for RequestContext {
@@ -72,7 +70,6 @@ impl RequestContext {
             watches: ConcurrencyLimit::new(limits::STREAMS_OPEN_MAX, streams),
             filters: Filters::default(),
             unacknowledged: Unacknowledged::default(),
-            horizons: Horizons::default(),
         };
         Self {
             service_state: Arc::new(service_state),

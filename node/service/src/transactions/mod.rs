@@ -1,8 +1,9 @@
-//! Transactions for any protocol; `docs/transactions.md` has the guarantees.
+//! Authorizes and validates the requests of transactions, which `node_coordinator` then runs.
+//! `docs/transactions.md` has the guarantees.
 //!
 //! - here: the requests of Kafka's producers to their coordinator;
 //! - `scope`: finds the transaction that a batch or an offset belongs to;
-//! - `atomic`: runs an atomic append; `prepare`: its first phase, on a participant's leader;
+//! - `atomic`: validates an atomic append; `prepare`: each share, on its participant's leader;
 //! - `admin`: lists, reports and aborts transactions.
 
 mod admin;
@@ -19,7 +20,6 @@ use tokio::time::Instant;
 
 pub(crate) use self::admin::concerns;
 pub use self::admin::{abort, list, partition_names, read_table};
-pub(crate) use self::atomic::Horizons;
 pub use self::atomic::{AtomicAppend, append_atomic};
 pub use self::prepare::prepare_here;
 pub(crate) use self::scope::Scope;
