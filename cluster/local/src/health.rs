@@ -11,14 +11,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// If the node doesn't respond within two seconds.
-pub async fn admin_at(address: &str) -> anyhow::Result<Admin> {
-    admin_with(address, ConnectOptions::default()).await
-}
-
-/// Like [`admin_at`], with credentials.
-///
-/// # Errors
-/// As for [`admin_at`].
 pub async fn admin_with(address: &str, login: ConnectOptions) -> anyhow::Result<Admin> {
     let config = ClientConfig {
         connect_timeout: REQUEST_TIMEOUT,
@@ -35,14 +27,6 @@ pub async fn admin_with(address: &str, login: ConnectOptions) -> anyhow::Result<
 ///
 /// # Errors
 /// If the node doesn't respond within seconds.
-pub async fn problems_at(address: &str) -> anyhow::Result<Vec<String>> {
-    problems_with(address, ConnectOptions::default()).await
-}
-
-/// Like [`problems_at`], with credentials.
-///
-/// # Errors
-/// As for [`problems_at`].
 pub async fn problems_with(address: &str, login: ConnectOptions) -> anyhow::Result<Vec<String>> {
     let health = admin_with(address, login).await?.health().await?;
     Ok(match (health.healthy, health.problems) {

@@ -169,7 +169,7 @@ impl CatchUpTest<'_> {
         summaries.push(self.come_back(away, "was away").await?);
         self.cluster.wait_healthy().await?;
         self.cluster.kill(&[broken])?;
-        self.cluster.node(broken).lose_disk()?;
+        self.cluster.lose_disk(broken)?;
         self.cluster.set("replace-after-ms", "0");
         summaries.push(self.come_back(broken, "lost its disk").await?);
         bulk_load.stop().await?;

@@ -3,30 +3,30 @@
 //! A node counts as ready, and the cluster as healthy, only when the nodes report it themselves. A
 //! process that exits without being killed is a violation.
 
-use std::path::Path;
-use std::time::Duration;
+use std::fs;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use local_nodes::health::{admin_at, problems_at};
-use local_nodes::{http, ports};
+use local_nodes::cluster::{self, Member, READY_WITHIN};
+use local_nodes::http;
 use quipu_client::{Client, ClientConfig};
 use rustix::process::Signal;
-use tokio::time::Instant;
 
-use crate::live::node::{LiveNode, Program};
 use crate::violation::Violation;
 
-/// A node must be ready within this time, even after a crash with a long recovery.
-const READY_WITHIN: Duration = Duration::from_secs(60);
-
-/// Once all nodes are ready, every group must have a leader within this time.
-const HEALTHY_WITHIN: Duration = Duration::from_secs(60);
+/// The binary and the settings of every node.
+#[derive(Debug, Clone)]
+pub(super) struct Program {
+    pub(super) quipud: PathBuf,
+    /// Additional settings, as (name, value).
+    pub(super) settings: Vec<(String, String)>,
+}
 
 /// Three or more nodes on this machine. Dropping it kills them.
 #[derive(Debug)]
 pub(super) struct LiveCluster {
     program: Program,
-    nodes: Vec<LiveNode>,
+    nodes: Vec<Member>,
     /// Descriptions of the processes that exited without being killed.
     stopped: Vec<String>,
 }
@@ -35,31 +35,14 @@ impl LiveCluster {
     /// Starts `count` new nodes with their data and logs in `dir`, and bootstraps a cluster. On
     /// failure, the error includes the end of the node's log.
     pub(super) async fn start(program: Program, dir: &Path, count: u64) -> anyhow::Result<Self> {
-        let mut ports = ports::free(usize::try_from(count)? * 2)?.into_iter();
-        let mut nodes = Vec::new();
-        for id in 1..=count {
-            let ports = [ports.next(), ports.next()].map(|port| port.expect("two for each"));
-            nodes.push(LiveNode::new(dir, id, ports));
-        }
+        let nodes = Member::all(dir, count.try_into()?)?;
         let mut cluster = Self { program, nodes, stopped: Vec::new() };
         for id in cluster.ids() {
             cluster.start_node(id)?;
         }
-        cluster.form().await?;
+        cluster::form(&cluster.nodes).await?;
         cluster.wait_healthy().await?;
         Ok(cluster)
-    }
-
-    async fn form(&self) -> anyhow::Result<()> {
-        for node in &self.nodes {
-            let listens =
-                node.process.wait_until(READY_WITHIN, async || admin_at(&node.address).await);
-            listens.await.with_context(|| format!("node {} does not answer", node.id))?;
-        }
-        let addresses = self.addresses();
-        let init = async || Ok(admin_at(&addresses[0]).await?.init_cluster(&addresses).await?);
-        let formed = self.nodes[0].process.wait_until(READY_WITHIN, init).await;
-        formed.map(drop).context("the cluster can't be formed")
     }
 
     pub(super) fn ids(&self) -> Vec<u64> {
@@ -68,14 +51,14 @@ impl LiveCluster {
 
     /// The "host:port" of every node, in order of id.
     pub(super) fn addresses(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| node.address.clone()).collect()
+        cluster::addresses(&self.nodes)
     }
 
-    pub(super) fn node(&self, id: u64) -> &LiveNode {
+    pub(super) fn node(&self, id: u64) -> &Member {
         self.nodes.iter().find(|node| node.id == id).expect("a label of this cluster")
     }
 
-    fn node_mut(&mut self, id: u64) -> &mut LiveNode {
+    fn node_mut(&mut self, id: u64) -> &mut Member {
         self.nodes.iter_mut().find(|node| node.id == id).expect("a label of this cluster")
     }
 
@@ -87,9 +70,17 @@ impl LiveCluster {
 
     /// Starts a node that is down.
     pub(super) fn start_node(&mut self, id: u64) -> anyhow::Result<()> {
-        let join = self.addresses().join(",");
-        let program = self.program.clone();
-        self.node_mut(id).start(&program, &join)
+        let mut command = self.node(id).command(&self.program.quipud);
+        command.args(["--join", &self.addresses().join(",")]);
+        command.args(self.program.settings.iter().map(|(name, value)| format!("--{name}={value}")));
+        self.node_mut(id).process.start(command)
+    }
+
+    /// Deletes the data directory of a stopped node.
+    pub(super) fn lose_disk(&self, id: u64) -> anyhow::Result<()> {
+        let Member { process, data_dir, .. } = self.node(id);
+        assert!(!process.is_up(), "a running node would write on");
+        fs::remove_dir_all(data_dir).with_context(|| format!("can't delete {}", data_dir.display()))
     }
 
     /// Sends SIGKILL to all of these nodes BEFORE waiting for any of them to exit.
@@ -139,16 +130,7 @@ impl LiveCluster {
         for id in self.ids() {
             self.wait_ready(id).await?;
         }
-        let deadline = Instant::now() + HEALTHY_WITHIN;
-        for node in &self.nodes {
-            let healthy = node.process.wait_until(deadline - Instant::now(), async || {
-                let problems = problems_at(&node.address).await?;
-                ensure!(problems.is_empty(), problems.join("; "));
-                Ok(())
-            });
-            healthy.await.with_context(|| format!("node {} is not healthy", node.id))?;
-        }
-        Ok(())
+        cluster::wait_healthy(&self.nodes).await
     }
 
     /// Connects a client to the whole cluster.

@@ -16,8 +16,7 @@ use tempfile::TempDir;
 use tokio::time::Instant;
 
 use crate::history::History;
-use crate::live::cluster::LiveCluster;
-use crate::live::node::Program;
+use crate::live::cluster::{LiveCluster, Program};
 use crate::live::recorder::Recorder;
 use crate::live::{EXIT_BROKEN, EXIT_COULD_NOT_RUN, LiveArgs, NODES};
 use crate::violation::Violation;

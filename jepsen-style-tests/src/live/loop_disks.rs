@@ -18,9 +18,9 @@ use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 use clap::ValueEnum;
+use local_nodes::cluster::data_dir;
 
 use crate::live::NODES;
-use crate::live::node::data_dir;
 
 /// The size of each disk image, which is a sparse file.
 const IMAGE_BYTES: u64 = 4 << 30;

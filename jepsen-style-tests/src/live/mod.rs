@@ -10,7 +10,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
-//! | `node`, `cluster` | start, kill, pause and await processes |
+//! | `cluster` | start, kill, pause and await processes |
 //! | `loop_disks` | file systems that can lose power |
 //! | `recorder`, `load`, `payload`, `final_reads` | produce the history |
 //! | `bulk_load`, `agreement` | bulk appends, and the comparison of replicas |
@@ -30,7 +30,6 @@ mod kills;
 mod linearizable;
 mod load;
 mod loop_disks;
-mod node;
 mod pause;
 mod payload;
 mod power_cuts;

@@ -5,8 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use local_nodes::authority::Authority;
-use local_nodes::health::{admin_with, problems_with};
-use local_nodes::process::{self, NodeProcess};
+use local_nodes::cluster::{self, Member};
 use quipu_client::access::{Changes, NewUser, Rule, allow};
 use quipu_client::{Client, ClientConfig, ConnectOptions, NewTopic};
 
@@ -16,20 +15,11 @@ pub(crate) const PASSWORD: &str = "MARKED secret";
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) struct Cluster {
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Member>,
     pub(crate) authority: Authority,
     /// Environment variables for nodes that are started from now on.
     pub(crate) variables: Vec<(&'static str, &'static str)>,
     pub(crate) folder: tempfile::TempDir,
-}
-
-pub(crate) struct Node {
-    pub(crate) grpc: String,
-    pub(crate) kafka: String,
-    pub(crate) http: String,
-    pub(crate) api: String,
-    has_tls: bool,
-    pub(crate) process: NodeProcess,
 }
 
 /// Polls until `poll` returns a value. Panics with `what` after a minute.
@@ -69,13 +59,7 @@ impl Cluster {
         variables: &[(&'static str, &'static str)],
     ) -> (Cluster, Client) {
         let folder = tempfile::tempdir().unwrap();
-        let ports = local_nodes::ports::free((4 * count).into()).unwrap();
-        let nodes = Vec::from_iter(ports.chunks(4).map(|ports| {
-            let [grpc, kafka, http, api] =
-                [0, 1, 2, 3].map(|index| format!("127.0.0.1:{}", ports[index]));
-            let process = NodeProcess::new(folder.path().join(format!("log-{}", ports[0])));
-            Node { grpc, kafka, http, api, has_tls: false, process }
-        }));
+        let nodes = Member::all(folder.path(), count.into()).unwrap();
         let authority = Authority(folder.path().join("tls"));
         let mut cluster = Cluster { nodes, authority, variables: variables.into(), folder };
         cluster.certify("owner", 365);
@@ -83,14 +67,9 @@ impl Cluster {
             cluster.certify(&format!("node-{}", index + 1), 365);
             cluster.launch(index, mode);
         }
-        for node in &cluster.nodes {
-            let connect = async || admin_with(&node.grpc, cluster.owner_at(node)).await;
-            node.process.wait_until(WAIT_MAX, connect).await.expect("a start");
-        }
-        let owner = cluster.client(cluster.owner_at(&cluster.nodes[0])).await;
-        until("a cluster", async || owner.admin().init_cluster(&cluster.addresses()).await.ok())
-            .await;
+        Box::pin(cluster::form(&cluster.nodes)).await.unwrap();
         cluster.healthy().await;
+        let owner = cluster.client(cluster.nodes[0].login.clone()).await;
         owner.admin().create_topic(NewTopic::new("orders", 3)).await.unwrap();
         (cluster, owner)
     }
@@ -100,15 +79,13 @@ impl Cluster {
     }
 
     pub(crate) fn quipud(&self, index: usize, mode: &str) -> Command {
-        let Node { grpc, kafka, http, api, .. } = &self.nodes[index];
-        let id = index + 1;
+        let node @ Member { id, kafka, api, .. } = &self.nodes[index];
         let arguments = format!(
-            "--node-id {id} --data-dir data-{id} --listen {grpc} --kafka-listen {kafka} \
-             --http-listen {http} --security {mode} --tls-authority tls/authority.pem \
+            "--kafka-listen {kafka} --security {mode} --tls-authority tls/authority.pem \
              --tls-certificate tls/node-{id}.pem --tls-key tls/node-{id}.key --api-listen {api}"
         );
         let mut command =
-            process::command(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
+            node.command(&Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
         command.args(arguments.split(' ')).envs(self.variables.clone()).current_dir(&self.folder);
         command
     }
@@ -116,7 +93,11 @@ impl Cluster {
     fn launch(&mut self, index: usize, mode: &str) {
         let command = self.quipud(index, mode);
         self.nodes[index].process.start(command).unwrap();
-        self.nodes[index].has_tls = mode != "off";
+        self.nodes[index].login = if mode == "off" {
+            ConnectOptions::default()
+        } else {
+            self.authority.login_of("owner")
+        };
     }
 
     /// Stops a node gracefully, restarts it, and waits until the cluster is healthy.
@@ -127,14 +108,7 @@ impl Cluster {
     }
 
     async fn healthy(&self) {
-        for node in &self.nodes {
-            let problems = async || problems_with(&node.grpc, self.owner_at(node)).await.ok();
-            until("health", async || problems().await.filter(Vec::is_empty)).await;
-        }
-    }
-
-    fn owner_at(&self, node: &Node) -> ConnectOptions {
-        if node.has_tls { self.authority.login_of("owner") } else { ConnectOptions::default() }
+        Box::pin(cluster::wait_healthy(&self.nodes)).await.unwrap();
     }
 
     pub(crate) fn tls(&self) -> ConnectOptions {
@@ -142,7 +116,7 @@ impl Cluster {
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| node.grpc.clone()).collect()
+        cluster::addresses(&self.nodes)
     }
 
     pub(crate) async fn client(&self, login: ConnectOptions) -> Client {
