@@ -34,6 +34,7 @@ case ${1:-} in
   --lint)
     ruff check --no-cache client/python client/scenes
     ruff format --no-cache --check client/python client/scenes
+    bash scripts/blocking-client.sh | diff client/python/quipu/_blocking.py -
     (cd client/python && PYTHONPATH='' mypy --cache-dir=/dev/null .)
     npm_install node/console
     npm --prefix client/typescript run lint

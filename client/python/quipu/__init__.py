@@ -1,7 +1,8 @@
 """A client of Quipu, the event store. `quipu.aio` has the same for asyncio.
 
 `_calls`, `_group` and `_repository` hold the logic once, as generators that yield requests.
-`_session` adds retries and failover, and `_blocking` and `aio` do the I/O.
+`_session` adds retries and failover, and `_urllib3` and `_aiohttp` do the I/O.
+`aio` has the public classes, and `_blocking` is generated from it.
 `_handlers`, `_progress` and `_dead_letters` run `process` for both, on asyncio.
 """
 

@@ -1,33 +1,20 @@
-"""The blocking client: runs the steps of a call with urllib3."""
+"""The blocking client. Do not edit it: scripts/blocking-client.sh generates it from aio.py."""
 
-import asyncio
-import inspect
-import os
-import time
-from collections.abc import Awaitable, Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from functools import cached_property, wraps
-from ssl import SSLCertVerificationError
+from collections.abc import Callable, Iterator
+from functools import wraps
+from time import sleep
 from typing import Concatenate, ParamSpec, Self, TypeVar, Unpack
-
-import urllib3
-from urllib3.exceptions import ConnectTimeoutError, HTTPError
 
 from . import _calls
 from ._calls import LONG_POLL_SECONDS, Key, ReadOptions
 from ._group import Member
-from ._handlers import ProcessOptions, Processor
+from ._handlers import ProcessOptions
 from ._repository import Aggregates, Decide
-from ._session import (
-    CONNECT_SECONDS,
-    NoResponse,
-    Request,
-    Response,
-    Session,
-    Steps,
-    show_result_type,
-)
+from ._session import Request, Session, Steps, show_result_type
 from ._types import Event, State
+from ._urllib3 import Handler, Transport
+
+__all__ = ["Client", "Consumer", "Repository"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -44,8 +31,8 @@ def _method(
     return method
 
 
-class Client(Session):
-    """A client of a cluster. Threads may share it."""
+class Client(Transport):
+    """A client of a cluster. Threads may share it. Close it, or use `with`."""
 
     create_topic = _method(_calls.create_topic)
     describe_topic = _method(_calls.describe_topic)
@@ -66,38 +53,16 @@ class Client(Session):
         """Like `read`, but waits for new events, also through an outage."""
         return self._events(topic, options, LONG_POLL_SECONDS)
 
-    def process(
-        self, topic: str, handle: Callable[[Event], object], **options: Unpack[ProcessOptions]
-    ) -> None:
+    def process(self, topic: str, handle: Handler, **options: Unpack[ProcessOptions]) -> None:
         """Calls `handle` for a group's events until `stop` is set, at least once.
 
-        Events of different keys are handled by several threads, and those of one key in order.
+        Events of different keys are handled concurrently, and those of one key in order.
+        The blocking client uses threads for that.
         An event on which `handle` keeps raising becomes a dead letter.
         """
-        if inspect.iscoroutinefunction(handle):
-            raise TypeError("an async handler needs the client of quipu.aio")
         if not callable(handle):
             raise TypeError("a handler is a function")
-
-        def call(event: Event) -> object:
-            try:
-                return handle(event)
-            except StopIteration as error:
-                # A future of asyncio can't hold this exception, and would never complete.
-                raise RuntimeError("the handler raised StopIteration") from error
-
-        with ThreadPoolExecutor(max(1, options.get("at_once", 16))) as threads:
-
-            def in_thread(event: Event) -> Awaitable[object]:
-                return asyncio.wrap_future(threads.submit(call, event))
-
-            def run(steps: Steps[T]) -> Awaitable[T]:
-                return asyncio.to_thread(self._run, steps)
-
-            asyncio.run(Processor(self, run, topic, in_thread, **options).run())
-
-    def close(self) -> None:
-        self._pools.clear()
+        self._process(self._run, topic, handle, options)
 
     def __enter__(self) -> Self:
         return self
@@ -107,10 +72,11 @@ class Client(Session):
 
     def _events(self, topic: str, options: ReadOptions, wait: float) -> Iterator[Event]:
         page = self.page(topic, **options)
-        yield from page.events
-        while page.more or wait:
-            page = self._run(_calls.page_after(self, topic, page, options, wait))
+        while True:
             yield from page.events
+            if not (page.more or wait):
+                return
+            page = self._run(_calls.page_after(self, topic, page, options, wait))
 
     def _run(self, steps: Steps[T]) -> T:
         response = None
@@ -123,38 +89,11 @@ class Client(Session):
             if isinstance(step, Request):
                 response = self._send(step)
             else:
-                time.sleep(step)
-
-    @cached_property
-    def _pools(self) -> dict[int, urllib3.PoolManager]:
-        """By process, since a forked one must not use its parent's sockets."""
-        return {}
-
-    def _send(self, request: Request) -> Response | NoResponse:
-        pool = self._pools.get(os.getpid())
-        if pool is None:
-            pool = self._pools[os.getpid()] = urllib3.PoolManager(maxsize=64, ssl_context=self._ssl)
-        method, url, headers, body, seconds = request
-        timeout = urllib3.Timeout(connect=CONNECT_SECONDS, read=seconds)
-        try:
-            response = pool.urlopen(
-                method,
-                url,
-                redirect=False,
-                headers=headers,
-                body=body,
-                timeout=timeout,
-                retries=False,
-            )
-        except HTTPError as error:
-            if any(isinstance(cause, SSLCertVerificationError) for cause in error.args):
-                return NoResponse(error, was_sent=False, retriable=False)
-            return NoResponse(error, was_sent=not isinstance(error, ConnectTimeoutError))
-        return Response(response.status, response.data)
+                sleep(step)
 
 
 class Consumer(Member[Client]):
-    """Yields a group's events at least once. Use it in a `with` block, which leaves the group.
+    """Yields a group's events at least once. Use `with`, which leaves the group.
 
     An event is handled once the next one is taken, or the block ends without an exception.
     """
@@ -173,7 +112,7 @@ class Consumer(Member[Client]):
 
 
 class Repository(Aggregates[Client, T]):
-    """The aggregates of a topic with `keys=indexed`."""
+    """The aggregates of a topic with `keys=indexed`. `evolve` and `decide` are plain functions."""
 
     def load(self, key: Key) -> State[T]:
         return self._client._run(self._load(key))

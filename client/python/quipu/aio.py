@@ -1,27 +1,17 @@
-"""The client for asyncio: runs the steps of a call with aiohttp."""
+"""The client for asyncio. The blocking client is generated from this file."""
 
-import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from asyncio import sleep
+from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import wraps
-from io import BytesIO
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
-import aiohttp
-
 from . import _calls
+from ._aiohttp import Handler, Transport
 from ._calls import LONG_POLL_SECONDS, Key, ReadOptions
 from ._group import Member
-from ._handlers import ProcessOptions, Processor
+from ._handlers import ProcessOptions
 from ._repository import Aggregates, Decide
-from ._session import (
-    CONNECT_SECONDS,
-    NoResponse,
-    Request,
-    Response,
-    Session,
-    Steps,
-    show_result_type,
-)
+from ._session import Request, Session, Steps, show_result_type
 from ._types import Event, State
 
 __all__ = ["Client", "Consumer", "Repository"]
@@ -41,10 +31,8 @@ def _method(
     return method
 
 
-class Client(Session):
+class Client(Transport):
     """A client of a cluster, for the tasks of one event loop. Close it, or use `async with`."""
-
-    _http: aiohttp.ClientSession | None = None
 
     create_topic = _method(_calls.create_topic)
     describe_topic = _method(_calls.describe_topic)
@@ -65,25 +53,16 @@ class Client(Session):
         """Like `read`, but waits for new events, also through an outage."""
         return self._events(topic, options, LONG_POLL_SECONDS)
 
-    async def process(
-        self,
-        topic: str,
-        handle: Callable[[Event], Awaitable[object]],
-        **options: Unpack[ProcessOptions],
-    ) -> None:
+    async def process(self, topic: str, handle: Handler, **options: Unpack[ProcessOptions]) -> None:
         """Calls `handle` for a group's events until `stop` is set, at least once.
 
         Events of different keys are handled concurrently, and those of one key in order.
+        The blocking client uses threads for that.
         An event on which `handle` keeps raising becomes a dead letter.
         """
         if not callable(handle):
             raise TypeError("a handler is a function")
-        await Processor(self, self._run, topic, handle, **options).run()
-
-    async def close(self) -> None:
-        http, self._http = self._http, None
-        if http:
-            await http.close()
+        await self._process(self._run, topic, handle, options)
 
     async def __aenter__(self) -> Self:
         return self
@@ -108,31 +87,17 @@ class Client(Session):
             except StopIteration as end:
                 result: T = end.value
                 return result
-            response = await (
-                self._send(step) if isinstance(step, Request) else asyncio.sleep(step)
-            )
-
-    async def _send(self, request: Request) -> Response | NoResponse:
-        if self._http is None:
-            # A node accepts 256 connections of one address that have not logged in yet.
-            connector = aiohttp.TCPConnector(ssl=self._ssl or True, limit=256)
-            self._http = aiohttp.ClientSession(connector=connector)
-        method, url, headers, body, seconds = request
-        timeout = aiohttp.ClientTimeout(total=seconds, sock_connect=CONNECT_SECONDS)
-        data = body and BytesIO(body)
-        try:
-            async with self._http.request(
-                method, url, headers=headers, data=data, timeout=timeout, allow_redirects=False
-            ) as response:
-                return Response(response.status, await response.read())
-        except aiohttp.ClientConnectorCertificateError as error:
-            return NoResponse(error, was_sent=False, retriable=False)
-        except (aiohttp.ClientError, TimeoutError) as error:
-            return NoResponse(error, was_sent=not isinstance(error, aiohttp.ClientConnectorError))
+            if isinstance(step, Request):
+                response = await self._send(step)
+            else:
+                await sleep(step)
 
 
 class Consumer(Member[Client]):
-    """Like `quipu.Consumer`, for `async with` and `async for`."""
+    """Yields a group's events at least once. Use `async with`, which leaves the group.
+
+    An event is handled once the next one is taken, or the block ends without an exception.
+    """
 
     async def __aenter__(self) -> Self:
         return self
@@ -148,10 +113,14 @@ class Consumer(Member[Client]):
 
 
 class Repository(Aggregates[Client, T]):
-    """Like `quipu.Repository`. `evolve` and `decide` are plain functions."""
+    """The aggregates of a topic with `keys=indexed`. `evolve` and `decide` are plain functions."""
 
     async def load(self, key: Key) -> State[T]:
         return await self._client._run(self._load(key))
 
     async def execute(self, key: Key, decide: Decide[T]) -> int:
+        """Appends what `decide` returns for the current state, and returns the new version.
+
+        After a conflict `decide` is called again, so it must not change the state.
+        """
         return await self._client._run(self._execute(key, decide))
