@@ -1,6 +1,7 @@
 """An erasure and the copies that Quipu has made: letters, rules' states, rejections, snapshots."""
 
 import json
+import signal
 import subprocess
 from contextlib import contextmanager
 
@@ -52,12 +53,12 @@ def fail(cluster, *topics):
 
 
 @contextmanager
-def running(cluster, topic):
-    (file := cluster.folder / f"{topic}.toml").write_text(RULES.format(topic))
+def running(cluster, topic, rules=RULES):
+    (file := cluster.folder / f"{topic}.toml").write_text(rules.format(topic))
     command = [BIN / "quipu", "run", file, "--instance", "only"]
     with subprocess.Popen(command, cwd=cluster.folder, env=cluster.env) as runner:
         try:
-            yield
+            yield runner
             assert runner.poll() is None
         finally:
             runner.kill()
@@ -238,3 +239,32 @@ def test_a_writer_can_not_lock_the_readers_of_its_topic_out(secure):
     assert f"erasures don't reach topic {snapshots}" in secure.run("sh", "-c", state)
     assert secure.quipu("read", snapshots, "-f", "%o") == "0"
     assert "copies.of" not in secure.quipu("topic", "describe", snapshots, "-o", "json")
+
+
+@pytest.mark.filterwarnings("ignore:an open transaction holds")
+@pytest.mark.parametrize("is_foreseen", [True, False])
+@pytest.mark.parametrize("kind", ["", "after = 'true'\nexpect = 'false'\nwithin = '1s'"])
+def test_a_refused_output_is_erased_if_its_commit_follows_the_erasure(cluster, kind, is_foreseen):
+    client, topic = quipu.Client(cluster.urls), cluster.topic(1)
+    # Small batches give each rejection a commit of its own.
+    out = cluster.topic(1, f"{topic}-out", **{"max.batch.bytes": 2048})
+    refuse = "topic", "set", out, "message.timestamp.before.max.ms=60000"
+    keys = [f"key-{n:03}" for n in range(150)]
+    lines = "\n".join(json.dumps({"k": key, "at": "2013-01-05T10:00:00Z"}) for key in keys)
+
+    def rejected():
+        return [event.key for event in client.read(f"{topic}.rejected")]
+
+    if is_foreseen:
+        cluster.quipu(*refuse)
+    rules = "name = '{0}'\n[rules.r]\nfrom = '{0}'\nto = '{0}-out'\n" + kind
+    with running(cluster, topic, rules) as runner:
+        until(lambda: has_applied(cluster, topic, "r"))
+        cluster.quipu(*refuse)
+        cluster.quipu("append", topic, "--key-path=.k", "--time-path=.at", input=lines)
+        until(rejected)
+        runner.send_signal(signal.SIGSTOP)
+        # The runner has fetched this key's event, and has not committed its rejection.
+        erase(cluster, topic, keys.pop(len(rejected()) + 5))
+        runner.send_signal(signal.SIGCONT)
+        until(lambda: sorted(rejected()) == keys)

@@ -71,7 +71,7 @@ impl Erased {
 
     /// Whether the nodes have erased the copies of this `TOPIC/KEY` in a topic.
     pub(crate) fn has_copies(&self, topic: &str, original: &[u8]) -> bool {
-        self.has(topic.as_bytes(), &[b"\xffcopy of ", original].concat())
+        self.has(topic.as_bytes(), &key_of_copies(original))
     }
 
     /// Whether this `TOPIC/KEY` is erased.
@@ -87,6 +87,11 @@ impl Erased {
             digests.contains(&hash.finish().as_ref()[..16])
         })
     }
+}
+
+/// The key that stands for the copies of this `TOPIC/KEY` (docs/formats/copies.md).
+pub(crate) fn key_of_copies(original: &[u8]) -> Vec<u8> {
+    [b"\xffcopy of ", original].concat()
 }
 
 #[cfg(test)]

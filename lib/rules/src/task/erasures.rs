@@ -3,19 +3,15 @@
 //! Invariant: a task asks for erasures AFTER it has fetched events and BEFORE it applies them. So
 //! an event that follows an erasure never meets the erased state, and its own state stays.
 //!
-//! A commit may overtake an erasure. The task then erases its copies once more.
+//! A commit may overtake an erasure. The task then erases its states once more.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bytes::Bytes;
-use quipu_client::{Original, TopicPartition};
-use quipu_event::Event;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Task, state_key};
-use crate::engine::is_rejection;
 use crate::erased::Erased;
 use crate::error::RunError;
 use crate::inputs::Inputs;
@@ -25,8 +21,6 @@ use crate::rule::By;
 const IDLE_EVERY: Duration = Duration::from_secs(1);
 /// Limits the states that a task erases after one answer. Further ones keep their tombstones.
 const ERASURES_MAX: usize = 16;
-/// A task goes on after so long without knowing whether its rejections have overtaken an erasure.
-const CHECK_WITHIN: Duration = Duration::from_secs(10);
 
 impl Task<'_> {
     /// Asks for erasures if the task is about to apply an event or fire a timer, or has not asked
@@ -126,28 +120,5 @@ impl Task<'_> {
             }
         }
         Ok(())
-    }
-
-    /// Call it when the engine has applied this event, and still has its outputs.
-    pub(super) fn note_rejection(&mut self, topic: &str, event: &Event<'_>) {
-        let Some(key) = event.record.key else { return };
-        for copy in self.engine.outputs.iter().filter(|output| is_rejection(output)) {
-            self.rejected.entry(copy.topic.clone()).or_default().push(Original {
-                partition: TopicPartition::new(topic, event.partition),
-                offset: event.record.offset,
-                key: Bytes::copy_from_slice(key),
-            });
-        }
-    }
-
-    /// Call it AFTER a commit.
-    pub(super) async fn erase_late_rejections(&mut self) {
-        for (topic, events) in std::mem::take(&mut self.rejected) {
-            let erased = self.context.client.erase_late_copies(&topic, events);
-            if !matches!(timeout(CHECK_WITHIN, erased).await, Ok(Ok(()))) {
-                let text = format!("{topic} may keep events that were erased just now");
-                self.context.warn(&self.engine.rule, &text);
-            }
-        }
     }
 }

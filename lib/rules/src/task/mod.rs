@@ -2,28 +2,31 @@
 //!
 //! A task keeps nothing over a failure: it claims its checkpoint again, which settles a commit of
 //! unknown outcome, and reads its state back. So it may be aborted at any await.
-//! `erasures` removes the states of erased events from its memory.
+//! `erasures` removes the states of erased events from its memory, and `rejections` their copies.
 
 mod erasures;
+mod rejections;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quipu_batch::{Header, names};
 use quipu_client::{
     AppendError, AtomicAppend, FetchOptions, GroupOffset, Original, Position, ProduceRecord,
     TopicPartition,
 };
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::rejections::{Rejections, Source};
 use crate::checkpoint::{Checkpoint, Resume, Versioned, task_key};
-use crate::engine::Engine;
 use crate::engine::originals::{self, COPY_OF};
 use crate::engine::output::{Input, size_bytes};
 use crate::engine::store::{Entry, NEVER};
+use crate::engine::{Engine, is_rejection};
 use crate::error::{RunError, is_refusal};
 use crate::inputs::{Inputs, LIVE_MS_MAX, Order};
 use crate::rule::{By, Rule};
@@ -43,6 +46,8 @@ const STATE_BYTES_FULL: usize = 4 << 20;
 const PARTITIONS_FULL: usize = 59;
 /// After a refused output, this many are committed one by one, since others may be like it.
 const SUSPECTS_AFTER_REFUSAL: usize = 20;
+/// A task goes on after so long without knowing whether its rejections have overtaken an erasure.
+const CHECK_WITHIN: Duration = Duration::from_secs(10);
 /// The header of a state's record with the time of its timer.
 pub(crate) const DUE: &str = "due";
 
@@ -62,8 +67,8 @@ pub(crate) struct Task<'a> {
     erasures_at: Instant,
     /// The hashes of the keys whose states it has committed since it has last asked for erasures.
     recently_committed: Vec<u64>,
-    /// The events that the next commit rejects, by the topic of their copies.
-    rejected: BTreeMap<String, Vec<Original>>,
+    /// What the next commit rejects.
+    rejections: Rejections,
     outputs: Outputs,
     /// Its outputs can go to more partitions than a transaction may have.
     is_wide: bool,
@@ -75,6 +80,8 @@ pub(crate) struct Task<'a> {
 #[derive(Default)]
 struct Outputs {
     records: Vec<ProduceRecord>,
+    /// That of the first record. Only a lone record is diverted after its topic has refused it.
+    first_source: Option<Source>,
     bytes: usize,
     partitions: BTreeSet<(String, u32)>,
 }
@@ -130,7 +137,7 @@ impl Task<'_> {
                     Some(known_ms) => known_ms,
                     None => *appended_ms.insert(inputs.last_append_ms(fetched_ms).await?),
                 };
-                while task.engine.fire_next(began_ms.min(event_time_ms + (began_ms - since_ms))) {
+                while task.fire_next(began_ms.min(event_time_ms + (began_ms - since_ms))) {
                     task.collect(&inputs).await?;
                 }
             }
@@ -220,7 +227,7 @@ impl Task<'_> {
             erasure_id: checkpoint.erasure_id,
             erasures_at: Instant::now(),
             recently_committed: Vec::new(),
-            rejected: BTreeMap::new(),
+            rejections: Rejections::default(),
             outputs: Outputs::default(),
             is_wide: counts.sum::<usize>() > PARTITIONS_FULL,
             suspect_count,
@@ -282,12 +289,18 @@ impl Task<'_> {
     async fn apply_all(&mut self, inputs: &mut Inputs) -> Result<(), RunError> {
         while let Some((at, topic, next)) = inputs.peek() {
             self.engine.advance(next.times().reached_ms);
-            if !self.engine.fire_next(i64::MIN) {
+            if !self.fire_next(i64::MIN) {
                 let event = &next.event();
                 let lineage = &self.context.topics.get(topic).lineage;
                 let topic_id = lineage.first_topic_id(event.partition, event.record.offset);
                 self.engine.apply(Input { topic, topic_id, event }, next.times().own_ms);
-                self.note_rejection(topic, event);
+                self.check_outputs(|| {
+                    Some(Source::Event(Original {
+                        partition: TopicPartition::new(topic, event.partition),
+                        offset: event.record.offset,
+                        key: Bytes::copy_from_slice(event.record.key?),
+                    }))
+                });
                 inputs.pop(at);
             }
             self.collect(inputs).await?;
@@ -295,16 +308,37 @@ impl Task<'_> {
         Ok(())
     }
 
-    /// Takes the engine's outputs, and commits if the transaction is full.
-    async fn collect(&mut self, inputs: &Inputs) -> Result<(), RunError> {
-        let Context { client, topics, .. } = self.context;
+    fn fire_next(&mut self, until_ms: i64) -> bool {
+        let has_fired = self.engine.fire_next(until_ms);
+        let erasure_id = self.erasure_id;
+        self.check_outputs(|| erasure_id.map(|erasure_id| Source::State { erasure_id }));
+        has_fired
+    }
+
+    /// Diverts the engine's outputs that their topic would refuse, and notes the rejections.
+    fn check_outputs(&mut self, source: impl Fn() -> Option<Source>) {
         let mut emitted = std::mem::take(&mut self.engine.outputs);
-        for mut record in emitted.drain(..) {
-            let topic = topics.get(&record.topic);
+        for record in &mut emitted {
+            let topic = self.context.topics.get(&record.topic);
             let now_ms = self.context.now_ms();
             if let Some(refusal) = record.timestamp_ms.and_then(|ms| topic.refusal_of(ms, now_ms)) {
-                self.engine.divert(&mut record, refusal);
+                self.engine.divert(record, refusal);
             }
+            if is_rejection(record) {
+                self.rejections.add(record, source());
+            }
+            if self.outputs.records.is_empty() {
+                self.outputs.first_source = source();
+            }
+        }
+        self.engine.outputs = emitted;
+    }
+
+    /// Takes the engine's outputs, and commits if the transaction is full.
+    async fn collect(&mut self, inputs: &Inputs) -> Result<(), RunError> {
+        let client = &self.context.client;
+        let mut emitted = std::mem::take(&mut self.engine.outputs);
+        for record in emitted.drain(..) {
             if self.is_wide {
                 // A topic with unique ids places a record without a key by its id.
                 let id = record.headers.iter().find(|header| header.name == names::ID);
@@ -395,7 +429,11 @@ impl Task<'_> {
         if let Some(error) = self.engine.last_error.take() {
             self.context.warn(&rule, &format!("an event went to {}: {error}", rule.error_topic));
         }
-        Box::pin(self.erase_late_rejections()).await;
+        let erased = std::mem::take(&mut self.rejections).erase_late(&self.context.client, &rule);
+        if timeout(CHECK_WITHIN, Box::pin(erased)).await != Ok(true) {
+            self.context
+                .warn(&rule, "it may have rejected events that were just erased; erase again");
+        }
         Ok(())
     }
 
@@ -406,7 +444,8 @@ impl Task<'_> {
         positions: &[GroupOffset],
         rest: AtomicAppend,
     ) -> Result<(), RunError> {
-        let mut outputs = std::mem::take(&mut self.outputs).records;
+        let Outputs { records: mut outputs, mut first_source, .. } =
+            std::mem::take(&mut self.outputs);
         let count = outputs.len();
         *self.suspect_count = self.suspect_count.saturating_sub(count);
         let [output] = &mut outputs[..] else {
@@ -423,7 +462,10 @@ impl Task<'_> {
                 Err(error) if is_refusal(&error) && is_diverted => {
                     self.engine.strip(output, self.context.now_ms().cast_unsigned());
                 }
-                Err(error) if is_refusal(&error) => self.engine.divert(output, &error.to_string()),
+                Err(error) if is_refusal(&error) => {
+                    self.engine.divert(output, &error.to_string());
+                    self.rejections.add(output, first_source.take());
+                }
                 appended => return Ok(appended?),
             }
             *self.suspect_count = SUSPECTS_AFTER_REFUSAL.max(*self.suspect_count);
