@@ -20,12 +20,12 @@ fn start(local: &LocalCluster, file: &Path) -> Running {
     local.background(&["run", file.to_str().unwrap(), "--session", "2s"], &[])
 }
 
-/// Starts a runner, and returns once it has found that it must wait.
-fn start_waiting(local: &LocalCluster, file: &Path) -> Running {
+/// Starts a runner, and returns once it has logged this text.
+fn start_until(local: &LocalCluster, file: &Path, text: &str) -> Running {
     let log = file.with_extension("log");
     let mut command = local.command(&["run", file.to_str().unwrap(), "--session", "2s"]);
     let runner = Running(command.stderr(fs::File::create(&log).unwrap()).spawn().unwrap());
-    until(|| fs::read_to_string(&log).unwrap().contains("; trying again"));
+    until(|| fs::read_to_string(&log).unwrap().contains(text));
     runner
 }
 
@@ -213,7 +213,7 @@ fn a_runner_whose_file_has_other_tasks_waits_until_the_earlier_runner_has_stoppe
     // A rule with a state after it makes the route one task.
     let once = "[rules.once]\nfrom = 'between'\nto = 'out'\nonce_per = '1h'\nlateness = '1h'\n";
     fs::write(&file, format!("{route}{once}")).unwrap();
-    let _later = start_waiting(&local, &file);
+    let _later = start_until(&local, &file, "; trying again");
     append(20..40);
     until(|| count("between") >= 40);
     let group = &events(&local.succeed(&words("group describe r -o json"), ""))[0];
@@ -318,7 +318,7 @@ fn a_runner_waits_while_its_nodes_run_on_empty_directories() {
     empty.args(["--node-id", "1", "--listen", &local.address(), "--data-dir"]);
     let mut empty = Running(empty.arg(folder.path().join("empty")).spawn().unwrap());
     until(|| local.fail(&words("topic ls"), "").contains("NOT_INITIALIZED"));
-    let mut later = start_waiting(&local, &file);
+    let mut later = start_until(&local, &file, "; trying again");
     // The earlier runner's session ends meanwhile.
     sleep(Duration::from_secs(5));
     assert_eq!(empty.0.try_wait().unwrap(), None);
@@ -408,4 +408,58 @@ fn a_rule_goes_on_when_the_group_of_the_rule_before_it_is_gone() {
         until(|| local.succeed(&words("read out -f %k"), "").ends_with(key));
         local.succeed(&words("group rm r.route --yes"), "");
     }
+}
+
+#[test]
+fn a_runner_names_a_consumer_in_its_group_and_the_events_that_it_skips_for_that() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    let file = folder.path().join("r.toml");
+    fs::write(&file, "name = 'r'\n[rules.copy]\nfrom = 'in'\nto = 'out'").unwrap();
+    for topic in ["in", "out"] {
+        local.succeed(&["topic", "create", topic, "-p", "1"], "");
+    }
+    local.succeed(&["append", "in"], "a\n");
+    let runner = start(&local, &file);
+    until(|| !local.succeed(&["read", "out"], "").is_empty());
+    drop(runner);
+    local.succeed(&["append", "in"], "b\n");
+    local.succeed(&words("consume in --group r.copy -n 1"), "");
+    local.succeed(&["append", "in"], "c\n");
+    let _member = local.background(&words("consume out --group r.copy"), &[]);
+    until(|| local.succeed(&words("group describe r.copy -o json"), "").contains("\"out\""));
+
+    let log = local.fail(&["run", file.to_str().unwrap()], "");
+    assert!(log.contains("it goes on at in/0 offset 2 and not 1"), "{log}");
+    assert!(log.contains("a consumer is in one of the runners' groups"), "{log}");
+}
+
+#[test]
+fn states_are_refused_for_fewer_partitions_and_a_runner_warns_of_more() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    let file = folder.path().join("r.toml");
+    let rule = "from = 'in'\nto = 'out'\nfold = 'n += 1'\nwhen = 'state.n == 1 || state.n == 3'";
+    fs::write(&file, format!("name = 'r'\n[rules.odd]\n{rule}")).unwrap();
+    let outputs = || local.succeed(&["read", "out"], "").lines().count();
+    local.succeed(&words("topic create in -p 2"), "");
+    local.succeed(&words("topic create out -p 1"), "");
+    local.succeed(&words("append in --key ada"), "{}\n");
+    let runner = start(&local, &file);
+    until(|| outputs() == 1);
+    drop(runner);
+
+    local.succeed(&words("topic rm in --yes"), "");
+    local.succeed(&words("topic create in -p 1"), "");
+    let log = local.fail(&["run", file.to_str().unwrap()], "");
+    assert!(log.contains("run `quipu topic partitions in 2`"), "{log}");
+
+    local.succeed(&words("topic partitions in 2"), "");
+    local.succeed(&words("append in --key ada"), "{}\n{}\n");
+    let runner = start(&local, &file);
+    until(|| outputs() == 2);
+    drop(runner);
+
+    local.succeed(&words("topic partitions in 3"), "");
+    start_until(&local, &file, "in has 3 partitions and had 2");
 }

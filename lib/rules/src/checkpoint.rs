@@ -51,6 +51,9 @@ pub(crate) struct Checkpoint {
     /// may lack their originals.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) erasure_id: Option<u64>,
+    /// The input's number of partitions, which decides the task that has a key's state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) input_partitions: Option<u32>,
 }
 
 /// Where a task goes on in a partition.

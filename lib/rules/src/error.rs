@@ -34,6 +34,11 @@ pub enum RunError {
     EarlierRunners { rule: String },
     #[error("topic {topic} was restored or created again")]
     Replaced { topic: String },
+    #[error(
+        "it has states for {had} partitions of topic {topic}, which has only {has} now; run \
+         `quipu topic partitions {topic} {had}`, or rename the rule to begin without them"
+    )]
+    FewerPartitions { topic: String, had: u32, has: u32 },
     #[error("rule {rule}")]
     Rule { rule: String, source: Box<RunError> },
 }
@@ -76,10 +81,18 @@ fn may_pass(code: Code, outcome: Outcome, retriable: bool) -> bool {
     }
 }
 
+fn group_taken(error: &dyn std::error::Error) -> RunError {
+    let cause = "a consumer is in one of the runners' groups, NAME and NAME.RULE; rename its group";
+    RunError::Cluster { source: format!("{cause} ({error})").into(), may_pass: false }
+}
+
 macro_rules! from_cluster {
     ($($error:ty),*) => {$(
         impl From<$error> for RunError {
             fn from(error: $error) -> RunError {
+                if error.code() == Code::Server(ErrorCode::GroupNotEmpty) {
+                    return group_taken(&error);
+                }
                 let may_pass = may_pass(error.code(), error.outcome(), error.retriable());
                 RunError::Cluster { source: error.into(), may_pass }
             }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::panic::Location;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -48,6 +49,9 @@ pub struct RunOptions {
     pub report: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
+/// A rule's name, and the place in the code that warns.
+type WarningKind = (String, &'static Location<'static>);
+
 /// What all tasks of a runner share.
 #[derive(Clone)]
 pub(crate) struct Context {
@@ -62,7 +66,7 @@ pub(crate) struct Context {
     clock: Clock,
     /// When each rule first started.
     started_ms: BTreeMap<String, i64>,
-    warned_at: Arc<Mutex<BTreeMap<String, Instant>>>,
+    warned_at: Arc<Mutex<BTreeMap<WarningKind, Instant>>>,
 }
 
 /// The tasks that this runner has, by the index of their rule and their number.
@@ -266,10 +270,13 @@ impl Context {
         GroupConfig { client, instance_id, session_timeout, ..GroupConfig::new(group, topics) }
     }
 
+    /// Limits each kind of warning by itself, so that a frequent one hides no other.
+    #[track_caller]
     pub(crate) fn warn(&self, rule: &Rule, text: &str) {
+        let kind = (rule.name.clone(), Location::caller());
         let mut warned_at = self.warned_at.lock();
-        if warned_at.get(&rule.name).is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-            warned_at.insert(rule.name.clone(), Instant::now());
+        if warned_at.get(&kind).is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            warned_at.insert(kind, Instant::now());
             (self.options.report)(&format!("rule {}: {text}", rule.name));
         }
     }

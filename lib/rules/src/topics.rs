@@ -110,6 +110,11 @@ impl Topics {
         }
     }
 
+    /// The number of partitions over which the rule's states are spread, if they are.
+    pub(crate) fn input_partitions(&self, rule: &Rule) -> Option<u32> {
+        (rule.has_state() && rule.is_partitioned()).then(|| self.task_count(rule))
+    }
+
     /// A transaction has one batch for each partition, and it is committed at a quarter of the
     /// smallest limit. So an output of up to half of that limit always fits.
     pub(crate) fn limits(&self, rule: &Rule) -> Limits {

@@ -109,6 +109,10 @@ impl Draft {
             }
             None => Draft::copy(input),
         };
+        if draft.record.key != key {
+            // The HTTP API would take the old key from it.
+            draft.record.headers.retain(|header| header.name != "ce_partitionkey");
+        }
         draft.record.key = key;
         event.error().map_or(Ok(draft), |unreadable| Err(unreadable.to_string()))
     }
@@ -218,5 +222,21 @@ mod tests {
         let record = quipu_batch::RecordView { headers: headers[..].into(), ..Default::default() };
         let input = Input { topic: "in", topic_id: "5c1f", event: &Event::new(0, record) };
         assert_eq!(Draft::copy(input).record.headers, headers[2..]);
+    }
+
+    #[test]
+    fn an_output_with_another_key_does_not_name_the_old_one() {
+        let headers = [Header::new("ce_partitionkey", "ada")];
+        let record = quipu_batch::RecordView {
+            key: Some(b"ada"),
+            headers: headers[..].into(),
+            ..Default::default()
+        };
+        let input = Input { topic: "in", topic_id: "5c1f", event: &Event::new(0, record) };
+        for (key, kept) in [("ada", &headers[..]), ("bob", &[])] {
+            let file = format!("name='t'\n[rules.r]\nfrom='in'\nto='out'\nkey='\"{key}\"'");
+            let rule = &crate::Rules::parse(&file).unwrap().rules[0];
+            assert_eq!(Draft::reshaped(rule, input).unwrap().record.headers, kept);
+        }
     }
 }

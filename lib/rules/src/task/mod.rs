@@ -2,10 +2,12 @@
 //!
 //! A task keeps nothing over a failure: it claims its checkpoint again, which settles a commit of
 //! unknown outcome, and reads its state back. So it may be aborted at any await.
+//! `start` finds its first offsets.
 //! `erasures` removes the states of erased events from its memory, and `rejections` their copies.
 
 mod erasures;
 mod rejections;
+mod start;
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -22,7 +24,8 @@ use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use self::rejections::{Rejections, Source};
-use crate::checkpoint::{Checkpoint, Resume, Versioned, task_key};
+use self::start::Start;
+use crate::checkpoint::{Checkpoint, Versioned, task_key};
 use crate::engine::originals::{self, COPY_OF};
 use crate::engine::output::{Input, size_bytes};
 use crate::engine::store::{Entry, NEVER};
@@ -32,7 +35,7 @@ use crate::inputs::{Inputs, LIVE_MS_MAX, Order};
 use crate::rule::{By, Rule};
 use crate::runner::{Context, WAIT_SILENT_MAX};
 use crate::topics::slot;
-use crate::upstream::{catch_up, group_offsets, offset_in};
+use crate::upstream::{catch_up, offset_in};
 
 /// The shortest time between two commits, unless a transaction is full. A task that is behind
 /// catches up sooner with fewer commits.
@@ -162,57 +165,11 @@ impl Task<'_> {
         let id_seed = xxh3_64(format!("{first_id}/{key}").as_bytes());
         let (mut fence, checkpoint) = Versioned::read(client, topic, key.clone()).await?;
         let mut checkpoint: Checkpoint = checkpoint.unwrap_or_default();
+        checkpoint.input_partitions = checkpoint.input_partitions.or(topics.input_partitions(rule));
         fence.write(client, &checkpoint, AtomicAppend::new()).await?;
 
-        let mut partitions = topics.inputs(rule);
-        partitions.retain(|input| !rule.is_partitioned() || input.partition == number);
-        let mut committed = group_offsets(context, rule, &partitions).await?;
-        // AFTER the offsets were read, which apply to whichever topic has the name.
-        Box::pin(topics.check_inputs(client, rule)).await?;
-        let mut starts = Vec::new();
-        let mut ahead = Vec::new();
-        let mut is_restored = false;
-        let lineages = Vec::from_iter(rule.from.iter().map(|topic| &topics.get(topic).lineage));
-        for TopicPartition { topic, partition } in partitions {
-            let lineage = &topics.get(&topic).lineage;
-            let group_offset = offset_in(&committed, &topic, partition);
-            let is_own =
-                |offset: &u64| !checkpoint.is_of_deleted(&lineages, lineage, (partition, *offset));
-            let offset = match checkpoint.resume(lineage, partition, group_offset.filter(is_own)) {
-                Resume::Start => {
-                    let start = client.list_offsets(&topic, partition, context.start(rule)).await?;
-                    if group_offset > Some(start.offset) {
-                        ahead.push(GroupOffset::new(&topic, partition, start.offset));
-                    }
-                    start.offset
-                }
-                Resume::At(offset) => offset,
-                Resume::Rewound(offset) => {
-                    checkpoint.progress.rewinds += 1;
-                    offset
-                }
-                Resume::Restored { offset, lost_count } => {
-                    is_restored = true;
-                    if group_offset > Some(offset) {
-                        ahead.push(GroupOffset::new(&topic, partition, offset));
-                    }
-                    if lost_count > 0 {
-                        (context.options.report)(&format!(
-                            "rule {}: {topic}/{partition} has lost {lost_count} offsets that it \
-                             had read; it goes on at offset {offset}",
-                            rule.name
-                        ));
-                    }
-                    offset
-                }
-            };
-            starts.push((lineage.topic_id.clone(), GroupOffset::new(topic, partition, offset)));
-        }
-        if !ahead.is_empty() {
-            // A transaction can't move a group back.
-            committed.retain(|stored| offset_in(&ahead, &stored.topic, stored.partition).is_none());
-            Box::pin(client.groups().reset(&rule.group, ahead)).await?;
-        }
+        let Start { positions, committed, is_restored, warnings } =
+            Start::find(context, rule, number, &mut checkpoint).await?;
         let engine = Engine::new(rule.clone(), checkpoint.progress, topics.limits(rule), id_seed);
         let counts =
             rule.outputs().into_iter().map(|topic| topics.get(topic).partition_count as usize);
@@ -242,13 +199,17 @@ impl Task<'_> {
                 context.warn(rule, &format!("its topic has the state of {found} keys, not {had}"));
             }
         }
-        let inputs = Inputs::new(client.clone(), starts, Order::of(rule));
+        let inputs = Inputs::new(client.clone(), positions, Order::of(rule));
         if let Some(erased) = erased {
             Box::pin(task.remove_erased(&erased, None, &inputs)).await?;
         }
-        if is_restored {
+        if is_restored || !warnings.is_empty() {
             // At once, because a seek is ignored for as long as the checkpoint names an ancestor.
             Box::pin(task.write(&inputs)).await?;
+        }
+        // AFTER the write, which fails if a newer runner of this task has moved the group.
+        for warning in warnings {
+            (context.options.report)(&format!("rule {}: {warning}", rule.name));
         }
         Ok((task, inputs))
     }
@@ -485,6 +446,7 @@ impl Task<'_> {
             progress: self.engine.progress.clone(),
             keys: self.engine.store.len(),
             erasure_id: self.erasure_id,
+            input_partitions: topics.input_partitions(&self.engine.rule),
             ..Checkpoint::default()
         };
         for position in positions {
