@@ -7,7 +7,7 @@ import multiprocessing
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -578,3 +578,52 @@ def test_an_erased_key_is_hidden_and_keeps_its_version(cluster, connect):
     assert client.erase(topic, "ada", now=True) > 0
     client.append(topic, [NewEvent("named", "anonymous")], key="ada", expected_version=1)
     assert data(client.read(topic)) == ["bob", "anonymous"]
+
+
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_cancelling_process_cancels_its_handlers_and_commits_what_is_handled(cluster, is_stopping):
+    topic, hangs, stop = cluster.topic(1), asyncio.Event(), asyncio.Event()
+
+    async def handle(event):
+        if event.offset == 1:
+            hangs.set()
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+
+    async def cancel():
+        async with quipu.aio.Client(cluster.urls) as client:
+            await client.append(topic, [NewEvent("t") for _ in range(3)], key="ada")
+            process = asyncio.create_task(client.process(topic, handle, group=topic, stop=stop))
+            await hangs.wait()
+            if is_stopping:
+                stop.set()
+                await asyncio.wait([process], timeout=1)
+            process.cancel()
+            await asyncio.wait([process], timeout=30)
+            assert process.cancelled()
+
+    asyncio.run(cancel())
+    assert committed(cluster, topic) == [1] and cluster.lines("dead-letters", "ls", topic) == []
+
+
+def test_a_handler_whose_task_group_fails_gets_a_letter(cluster):
+    topic, stop = cluster.topic(1), asyncio.Event()
+
+    async def fail():
+        raise ValueError("no")
+
+    async def handle(event):
+        if event.offset == 1:
+            return stop.set()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail())
+
+    async def process():
+        async with quipu.aio.Client(cluster.urls) as client:
+            await client.append(topic, [NewEvent("t") for _ in range(2)], key="ada")
+            options = {"attempts": 1, "after_failure": "continue"}
+            await client.process(topic, handle, group=topic, stop=stop, **options)
+
+    with pytest.warns(quipu.QuipuWarning, match="is a dead letter"):
+        asyncio.run(asyncio.wait_for(process(), 60))
+    assert committed(cluster, topic) == [2]

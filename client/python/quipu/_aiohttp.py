@@ -24,7 +24,9 @@ class Transport(Session):
     async def _process(
         self, run: Callable[..., Any], topic: str, handle: Handler, options: ProcessOptions
     ) -> None:
-        await Processor(self, run, topic, handle, **options).run()
+        processor = Processor(self, run, topic, handle, **options)
+        processor.cancels_handlers = True
+        await processor.run()
 
     async def _send(self, request: Request) -> Response | NoResponse:
         if self._http is None:

@@ -14,7 +14,7 @@ from copy import deepcopy
 from functools import partial
 from inspect import isawaitable
 from itertools import islice
-from typing import Literal, Protocol, Required, TypedDict
+from typing import Any, Literal, Protocol, Required, TypedDict
 
 from ._callbacks import refuse_unrun, with_stack
 from ._calls import Moment, describe_topic, segment
@@ -62,7 +62,14 @@ class HaltedError(Exception):
     """The member starts no more handlers for its partitions."""
 
 
+def cancel_count(task: asyncio.Task[Any] | None) -> int:
+    return task.cancelling() if task else 0
+
+
 class Processor(Member[Session]):
+    # Whether cancelling `run` cancels the running handlers. A thread can only be awaited.
+    cancels_handlers = False
+
     def __init__(
         self,
         client: Session,
@@ -107,6 +114,8 @@ class Processor(Member[Session]):
         self._tasks: set[asyncio.Task[None]] = set()
 
     async def run(self) -> None:
+        self._task = asyncio.current_task()
+        self._cancel_count = cancel_count(self._task)
         # An outage ends only a member that has not started.
         self._letters = self._letters_of(await self._describe_topic())
         with suppress(ReplacedError):
@@ -175,20 +184,41 @@ class Processor(Member[Session]):
                     # Retention may pass events that the member has read and not finished.
                     if error.code != "OFFSET_OUT_OF_RANGE":
                         raise
+        except asyncio.CancelledError:
+            self._pass_cancellation_on()
+            raise
         finally:
             self._halted.set()
             reader.cancel()
-            await asyncio.wait([reader, *self._tasks])
-            if self._letters.is_replaced:
-                self._progress = {}
             try:
-                await self._commit_finished()
-                if self._progress:
-                    await self._letters.end(self._positions())
-            except UnavailableError as error:
-                warn(f"the last handled events are not committed yet: {error}")
+                await asyncio.wait([reader, *self._tasks])
+            except asyncio.CancelledError:
+                self._pass_cancellation_on()
+                await asyncio.wait([reader, *self._tasks])
+                raise
+            finally:
+                await self._end_assignment()
         if self._failure:
             raise self._failure
+
+    async def _end_assignment(self) -> None:
+        if self._letters.is_replaced:
+            self._progress = {}
+        try:
+            await self._commit_finished()
+            if self._progress:
+                await self._letters.end(self._positions())
+        except UnavailableError as error:
+            warn(f"the last handled events are not committed yet: {error}")
+
+    def _is_cancelled(self) -> bool:
+        """Asks the task of `run`, since a failed TaskGroup leaves a handler's task cancelling."""
+        return self.cancels_handlers and cancel_count(self._task) > self._cancel_count
+
+    def _pass_cancellation_on(self) -> None:
+        if self.cancels_handlers:
+            for task in self._tasks:
+                task.cancel()
 
     def _positions(self) -> dict[int, int]:
         return {partition: it.position for partition, it in self._progress.items()}
@@ -298,8 +328,9 @@ class Processor(Member[Session]):
                     if isawaitable(result):
                         result = await result
                 except (Exception, asyncio.CancelledError) as error:
-                    # Unless this task is cancelled, the handler has awaited one that is.
-                    if (task := asyncio.current_task()) and task.cancelling():
+                    # A CancelledError may also come from a task that the handler has awaited.
+                    is_own = cancel_count(asyncio.current_task()) > 0
+                    if self._is_cancelled() or (is_own and not isinstance(error, Exception)):
                         raise
                     attempts += 1
                     if attempts >= self._attempts or isinstance(error, PermanentError):
@@ -307,6 +338,9 @@ class Processor(Member[Session]):
                 else:
                     # This ends `process`: it is the program's fault, and no event's.
                     refuse_unrun("the handler", result)
+                    if self._is_cancelled():
+                        # The handler has caught the cancellation, and may not have done its work.
+                        raise asyncio.CancelledError
                     return 0, ""
             with suppress(TimeoutError):
                 await asyncio.wait_for(self._halted.wait(), pause * random.uniform(0.75, 1))
@@ -318,19 +352,24 @@ class Processor(Member[Session]):
 
         An event that was marked at a crash runs alone, so that the next one is known to be its own.
         """
-        taken = 0
+        taken, is_marked = 0, False
         try:
             async with self._permits_turn:
                 while taken < (self._at_once if crashes else 1):
                     taken += await self._permits.acquire()
             if self._halted.is_set():
                 raise HaltedError
-            is_marked = crashes or is_letter or event["partition"] in self._letters.stuck
+            is_marked = crashes > 0 or is_letter or event["partition"] in self._letters.stuck
             if is_marked:
                 await self._letters.mark(event, crashes + 1)
             yield
             if is_marked:
                 await self._letters.mark(event, 0)
+        except BaseException:
+            # A cancelled call is no crash.
+            if is_marked and self._is_cancelled():
+                await self._letters.mark(event, crashes)
+            raise
         finally:
             for _ in range(taken):
                 self._permits.release()

@@ -168,4 +168,6 @@ def cloud_event_of(event: NewEvent | Mapping[str, Any]) -> dict[str, Any]:
 
 def rfc3339(time: datetime) -> str:
     """A naive time is local, as everywhere in Python."""
+    if not isinstance(time, datetime):
+        raise TypeError(f"a time is a datetime, not {time!r}")
     return time.astimezone(UTC).isoformat()
