@@ -104,7 +104,9 @@ impl<R: AsyncBufRead + Unpin> Input<R> {
             InputArg::Raw => InputKind::Bytes,
             InputArg::Lines if !has_path => InputKind::Text,
             InputArg::Csv => {
-                return Input::Csv(CsvRows::new(input, args.csv.clone(), RECORD_BYTES_MAX).into());
+                let mut rows = CsvRows::new(input, args.csv.clone(), RECORD_BYTES_MAX);
+                rows.key_path.clone_from(&args.key_path);
+                return Input::Csv(rows.into());
             }
             InputArg::Lines | InputArg::Array | InputArg::Json | InputArg::Cloudevents => {
                 return Input::Json(JsonValues::new(input, JSON_BYTES_MAX));

@@ -98,12 +98,22 @@ mod tests {
     }
 
     #[test]
+    fn a_year_of_two_digits_is_not_taken_for_the_first_century() {
+        let read = |text| read(text, Some("%d/%m/%Y %H%M"), Some("UTC0"));
+        assert!(read("01/02/24 1000").contains("does not fit"));
+        assert!(read("01/02/24 0024").contains("does not fit"));
+        assert_eq!(read("01/02/0024 1000"), "0024-02-01T10:00:00Z");
+    }
+
+    #[test]
     fn a_time_with_two_readings_is_refused_with_both() {
         for (text, zone, first, second) in [
             ("2024-02-01 10:00:00", None, "2024-02-01T10:00:00Z (--time-zone UTC)", "local time"),
             ("01/02/2024", BERLIN, "2024-02-01T00:00:00 (--time-format '%d/%m/%Y')", "2024-01-02"),
             ("1.2.24 9:30", BERLIN, "2024-02-01T09:30:00", "'%m.%d.%y %H:%M'"),
             ("20240201100000", BERLIN, "2024-02-01T10:00:00", "2611-05-22"),
+            ("20240201100000123", BERLIN, "2024-02-01T10:00:00.123", "epoch"),
+            ("2024020110", BERLIN, "2024-02-01T10:00:00", "2034-"),
             ("2024-10-27 02:30:00", BERLIN, "2024-10-27T00:30:00Z", "2024-10-27T01:30:00Z"),
         ] {
             let error = read(text, None, zone);

@@ -199,3 +199,15 @@ fn an_append_that_waits_for_a_cluster_says_so_and_ends_at_an_interrupt() {
     interrupt(&append);
     assert_eq!(append.wait().unwrap().code(), Some(130));
 }
+
+#[test]
+fn a_key_that_is_not_spelt_as_its_cell_is_noted_once() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&["topic", "create", "t"], "");
+    let table = "price;item\n1,5;7\n2;1,10\n3;TRUE\n";
+    let appended = local.run(&["append", "t", "-i", "csv", "--key-path", ".item"], table);
+    let notes = String::from_utf8(appended.stderr).unwrap();
+    assert!(notes.contains("line 3: `1,10` becomes the key `1.10`"), "{notes}");
+    assert_eq!(notes.matches("becomes the key").count(), 1, "{notes}");
+}

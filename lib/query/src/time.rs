@@ -42,6 +42,13 @@ impl Written {
     /// Why `text` does not fit the `format`, which is as for `strptime`.
     pub fn parse_as(text: &str, format: &str) -> Result<Written, jiff::Error> {
         let parts = strtime::parse(format, text)?;
+        // `%Y` alone would read `24` as a year of the first century.
+        if let Some(year @ 0..1_000) = parts.year()
+            && (!text.contains(&format!("{year:04}"))
+                || strtime::parse(format.replace("%Y", "%y"), text).is_ok())
+        {
+            return Err(jiff::Error::from_args(format_args!("%Y needs four digits; %y reads two")));
+        }
         let exact = match parts.iana_time_zone() {
             Some(_) => Ok(parts.to_zoned()?.timestamp()),
             None => parts.to_timestamp(),
@@ -63,7 +70,8 @@ pub fn readings(text: &str) -> Vec<Reading> {
                 dates.iter().flat_map(|it| TIMES_OF_DAY.map(|time| format!("{it}{time}")));
             (formats.collect(), 1_000..=9_999)
         }
-        None if [8, 12, 14].contains(&text.len()) => {
+        None if text.len() == 17 => (vec!["%Y%m%d%H%M%S%f".to_owned()], 1_970..=2_100),
+        None if [8, 10, 12, 14].contains(&text.len()) => {
             (vec!["%Y%m%d%H%M%S"[..text.len() - 2].to_owned()], 1_970..=2_100)
         }
         _ => return Vec::new(),

@@ -72,8 +72,11 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 pub fn time_zone(text: &str) -> Result<TimeZone, String> {
     // An offset needs no database of zones.
     let text = if text.eq_ignore_ascii_case("UTC") { "+00" } else { text };
-    let zone = DateTimeParser::new().parse_time_zone(text);
-    zone.map_err(|_| "expected UTC, an offset such as +01:00, or a zone such as Asia/Tokyo".into())
+    let zone = DateTimeParser::new().parse_time_zone(text).ok();
+    // POSIX would read `UTC+1` as an hour BEHIND UTC.
+    zone.filter(|zone| zone.iana_name().is_some() || text.starts_with(['+', '-'])).ok_or_else(
+        || "expected UTC, an offset such as +01:00, or a zone such as Asia/Tokyo".into(),
+    )
 }
 
 /// Parses a delivery timeout: a duration, or `unlimited` for [`Duration::MAX`].
@@ -96,6 +99,14 @@ mod tests {
         assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5_400)));
         for text in ["", "5", "0s", "-5s", "soon"] {
             assert!(duration(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_zone_whose_sign_has_two_readings_is_refused() {
+        assert_eq!(time_zone("+01:00"), Ok(TimeZone::fixed(jiff::tz::offset(1))));
+        for text in ["UTC+1", "GMT-05:00"] {
+            assert!(time_zone(text).is_err(), "{text}");
         }
     }
 

@@ -4,6 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use quipu_query::time::Written;
+
 use super::rows::{Row, RowParser, shown};
 use crate::args::{CsvArgs, Quoting};
 use crate::input::InputError;
@@ -201,8 +203,11 @@ fn names_of(header: &Row, is_chosen: bool) -> Result<Vec<String>, String> {
     }
     let texts = (0..header.width()).map(|column| header.text(column).map(str::trim));
     let texts = texts.collect::<Result<Vec<_>, _>>()?;
-    let is_number = |text: &&str| text.parse::<f64>().is_ok_and(f64::is_finite);
-    if !is_chosen && texts.iter().all(is_number) {
+    // Later names may be years or dates, as in a table with a column for each.
+    let is_value = |text: &&str| {
+        text.parse::<f64>().is_ok_and(f64::is_finite) || Written::parse(text).is_some()
+    };
+    if !is_chosen && texts.first().is_none_or(is_value) {
         return Err(format!(
             "this looks like data; the first row must have the columns' names, and --header-line \
              {} takes these",

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quipu_command::output::note;
 use quipu_command::source::{InputKind, Source};
+use quipu_event::Path;
 use tokio::io::AsyncBufRead;
 use tokio::time::timeout;
 
@@ -33,6 +34,7 @@ pub(crate) struct CsvRows<R> {
     /// `None` until the sample has been read.
     table: Option<(Layout, RowParser)>,
     types: Vec<ColumnTypes>,
+    pub(super) key_path: Option<Path>,
 }
 
 /// The types that a column's cells have had so far.
@@ -40,6 +42,8 @@ pub(crate) struct CsvRows<R> {
 struct ColumnTypes {
     has_number: bool,
     has_text: bool,
+    /// It has the keys, and each so far is spelt as its cell.
+    has_literal_keys: bool,
 }
 
 impl ColumnTypes {
@@ -61,6 +65,7 @@ impl<R: AsyncBufRead + Unpin> CsvRows<R> {
             limit_bytes,
             table: None,
             types: Vec::new(),
+            key_path: None,
         }
     }
 
@@ -76,7 +81,12 @@ impl<R: AsyncBufRead + Unpin> CsvRows<R> {
             self.source.unread(&sample);
             let mut parser = RowParser::new(layout.separator, self.args.quoting, self.limit_bytes);
             parser.is_padded = layout.is_padded;
-            self.types = vec![ColumnTypes::default(); layout.names.len()];
+            for name in &layout.names {
+                let object = format!("{{{name}:0}}");
+                let key = self.key_path.as_ref().and_then(|path| path.find(object.as_bytes()));
+                self.types
+                    .push(ColumnTypes { has_literal_keys: key.is_some(), ..Default::default() });
+            }
             self.table = Some((layout, parser));
         }
         let (layout, parser) = self.table.as_mut().expect("it was set above");
@@ -135,6 +145,19 @@ fn object_of(row: &Row, layout: &Layout, types: &mut [ColumnTypes]) -> Result<By
                     note(&format!(
                         "line {}: the column {name} has both numbers and text; a filter compares \
                          only one kind at a time",
+                        row.line
+                    ));
+                }
+                let word = cell.trim();
+                if types.has_literal_keys
+                    && !word.is_empty()
+                    && !value.ends_with('"')
+                    && value != word
+                {
+                    types.has_literal_keys = false;
+                    note(&format!(
+                        "line {}: `{word}` becomes the key `{value}`; read and erase such keys as \
+                         JSON spells them",
                         row.line
                     ));
                 }
@@ -329,6 +352,8 @@ mod tests {
             (b"a,b,a\n1,2,3\n", "line 1: the header has the name \"a\" twice"),
             (b"a,b\n1,K\xf6ln\n", "line 2: the text is not UTF-8"),
             (b"1,2\n3,4\n", "line 1: this looks like data"),
+            (b"1,ada\n2,bob\n", "line 1: this looks like data"),
+            (b"2024-01-01,ada\n2024-01-02,bob\n", "line 1: this looks like data"),
             (long.as_bytes(), "line 2: longer than 1000 bytes"),
         ] {
             let error = rows(input).await.unwrap_err();
