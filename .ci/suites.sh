@@ -1,46 +1,21 @@
 # shellcheck shell=bash disable=SC2153 # .ci/run sets SEED
 # The slow suites of .ci/run: what each runs, and which of them a check gets.
 
-# Name, turn, and seconds on two cores. Successive checks take the turns 1 to 8, which begin with
-# the suites whose failure would cost most. Turn 0 compiles a whole node in another way, or
-# downloads a stream processor, so only --full or a suite's name runs it.
-readonly SUITES=(
-  "power-cuts         1   30"
-  "s3                 1  190"
-  "s3-faults          1  270"
-  "upgrade-0.3        2  400"
-  "upgrade-acting     2  150"
-  "upgrade-6e76ded6   3  600"
-  "kafka-clients      4  540"
-  "kafka-transactions 5   80"
-  "transaction-kills  5  220"
-  "kafka-versions     5   60"
-  "kafka-compare      5   30"
-  "kafka-connect      5   30"
-  "kafka-logins       5   50"
-  "kafka-tools        5   50"
-  "kafka-migration    6  110"
-  "fuzz               6   90"
-  "plans              6  280"
-  "checkers           6   20"
-  "zoo                7  420"
-  "rustdoc            7   90"
-  "sql                8  450"
-  "client-packages    8  100"
-  "openapi            8   90"
-  "console            8  120"
-  "kafka-streams      0    -"
-  "kafka-flink        0    -"
-  "package            0    -"
-  "strict-sim         0    -"
+# Successive checks take these turns, which begin with the suites whose failure would cost most.
+# Invariant: a turn has at most one large build (`needs_large_build`), or else the simulator's.
+readonly TURNS=(
+  "power-cuts s3 s3-faults kafka-transactions checkers"
+  "upgrade-0.3 upgrade-acting kafka-versions kafka-compare"
+  "upgrade-6e76ded6 kafka-connect kafka-logins"
+  "kafka-clients transaction-kills kafka-tools"
+  "plans zoo"
+  "kafka-migration kafka-streams kafka-flink package client-packages"
+  "sql openapi console"
+  "strict-sim fuzz rustdoc"
 )
-readonly SUITE_NAMES=("${SUITES[@]%% *}")
-readonly TURNS=8
+read -ra SUITE_NAMES <<<"${TURNS[*]}"
+readonly SUITE_NAMES
 
-# What a suite's first run on a machine adds, to compile an old release or DataFusion.
-readonly FIRST_BUILD_SECONDS=840
-# The suites of a turn end by this second of the check, which leaves time for the simulator.
-readonly SUITES_END_SECONDS=3000
 # The first type check of quipu-sql on a machine begins by this second.
 readonly SQL_CHECK_START_SECONDS=4200
 
@@ -67,37 +42,36 @@ check_number() {
   fi
 }
 
-is_built() {
-  case $1 in
-    sql) [ -e target/sql/debug/quipu-sql ] ;;
-    upgrade-0.3 | upgrade-6e76ded6) [ -n "$(bash scripts/old-release.sh "${1#*-}" --cached)" ] ;;
-  esac
+# Whether one of these suites compiles a whole node in another way, an old release, or DataFusion.
+needs_large_build() {
+  local name
+  for name in "$@"; do
+    case $name in
+      package | strict-sim) return 0 ;;
+      sql) [ -e target/sql/debug/quipu-sql ] || return 0 ;;
+      upgrade-0.3 | upgrade-6e76ded6)
+        [ -n "$(bash scripts/old-release.sh "${name#*-}" --cached)" ] || return 0
+        ;;
+    esac
+  done
+  return 1
 }
 
 run_suite() {
   step "$1" "suite_${1//[-.]/_}"
 }
 
-# Runs the suites of this check's turn, as far as there is time. It adds up their planned seconds,
-# since some first wait for the simulator's build, which the check needs anyway.
-run_turn() {
-  local own=$((CHECK_NUMBER % TURNS + 1)) end=$SECONDS suite name turn seconds
-  printf '\nturn      %s of %s\n' "$own" "$TURNS"
-  for suite in "${SUITES[@]}"; do
-    read -r name turn seconds <<<"$suite"
-    if [ "$turn" = 0 ]; then
-      not_chosen+=("skipped      $name: only with --full")
-    elif [ "$turn" != "$own" ]; then
-      not_chosen+=("skipped      $name: it has turn $turn, and this is turn $own")
-    else
-      is_built "$name" || seconds=$((seconds + FIRST_BUILD_SECONDS))
-      if ((end + seconds <= SUITES_END_SECONDS)); then
-        end=$((end + seconds))
-        run_suite "$name"
-      else
-        summary+=("skipped      $name: it has this turn, but no time is left; .ci/run $name")
-      fi
-    fi
+# Sets `chosen` to the suites of this check's turn, and lists the others as skipped.
+choose_turn() {
+  local own=$((CHECK_NUMBER % ${#TURNS[@]})) turn name
+  echo "turn      $((own + 1)) of ${#TURNS[@]}: ${TURNS[own]}"
+  # shellcheck disable=SC2034 # .ci/run reads it
+  read -ra chosen <<<"${TURNS[own]}"
+  for turn in "${!TURNS[@]}"; do
+    [ "$turn" != "$own" ] || continue
+    for name in ${TURNS[turn]}; do
+      not_chosen+=("skipped      $name: it has turn $((turn + 1)), and this is turn $((own + 1))")
+    done
   done
 }
 
