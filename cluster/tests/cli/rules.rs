@@ -7,6 +7,7 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::integrity::until;
@@ -317,7 +318,8 @@ fn a_runner_waits_while_its_nodes_run_on_empty_directories() {
     let mut empty = Command::new(Path::new(env!("CARGO_BIN_EXE_quipu")).with_file_name("quipud"));
     empty.args(["--node-id", "1", "--listen", &local.address(), "--data-dir"]);
     let mut empty = Running(empty.arg(folder.path().join("empty")).spawn().unwrap());
-    until(|| local.fail(&words("topic ls"), "").contains("NOT_INITIALIZED"));
+    let refusal = || String::from_utf8(local.run(&words("topic ls"), "").stderr).unwrap();
+    until(|| refusal().contains("NOT_INITIALIZED"));
     let mut later = start_until(&local, &file, "; trying again");
     // The earlier runner's session ends meanwhile.
     sleep(Duration::from_secs(5));
@@ -462,4 +464,27 @@ fn states_are_refused_for_fewer_partitions_and_a_runner_warns_of_more() {
 
     local.succeed(&words("topic partitions in 3"), "");
     start_until(&local, &file, "in has 3 partitions and had 2");
+}
+
+#[test]
+fn a_runner_takes_back_a_task_whose_state_has_more_partitions_than_it_knew() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    let file = folder.path().join("r.toml");
+    let rule = "from = 'in'\nto = 'out'\nfold = 'n += 1'\nwhen = 'state.n % 2 == 1'";
+    fs::write(&file, format!("name = 'r'\n[rules.count]\n{rule}")).unwrap();
+    let append_and_wait = |count| {
+        local.succeed(&words("append in --key ada"), "{}\n{}\n");
+        until(|| local.succeed(&["read", "out"], "").lines().count() == count);
+    };
+    local.succeed(&words("topic create in -p 1"), "");
+    local.succeed(&words("topic create out -p 1"), "");
+    let earlier = start_until(&local, &file, "running 1 of 1 tasks");
+    kill_process(Pid::from_child(&earlier.0), Signal::STOP).unwrap();
+    local.succeed(&words("topic partitions in 2"), "");
+    let later = start(&local, &file);
+    append_and_wait(1);
+    drop(later);
+    kill_process(Pid::from_child(&earlier.0), Signal::CONT).unwrap();
+    append_and_wait(2);
 }

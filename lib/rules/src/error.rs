@@ -32,7 +32,7 @@ pub enum RunError {
     Taken { topic: String, cause: String },
     #[error("this file gives rule {rule} other tasks, so the earlier runners must stop first")]
     EarlierRunners { rule: String },
-    #[error("topic {topic} was restored or created again")]
+    #[error("topic {topic} was restored, created again or given more partitions")]
     Replaced { topic: String },
     #[error(
         "it has states for {had} partitions of topic {topic}, which has only {has} now; run \

@@ -81,11 +81,13 @@ impl Topics {
         &self.0[name]
     }
 
-    /// Checks that the rule's inputs were not created again or restored since they were described.
+    /// Checks that the rule's inputs still have the ids and partitions that were described.
     pub(crate) async fn check_inputs(&self, client: &Client, rule: &Rule) -> Result<(), RunError> {
         for name in &rule.from {
-            if client.admin().describe_topic(name).await?.topic_id
-                != self.get(name).lineage.topic_id
+            let described = self.get(name);
+            let current = client.admin().describe_topic(name).await?;
+            if current.topic_id != described.lineage.topic_id
+                || current.partitions.len() > described.partition_count as usize
             {
                 return Err(RunError::Replaced { topic: name.clone() });
             }
