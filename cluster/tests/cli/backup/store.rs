@@ -116,6 +116,27 @@ fn records_leave_the_nodes_only_after_their_segment_was_read_back_whole() {
 }
 
 #[test]
+fn the_records_before_a_damaged_block_can_be_read() {
+    let folder = tempfile::tempdir().unwrap();
+    let (local, store) = with_store(folder.path(), 1);
+    local.succeed(&["topic", "create", "orders"], "");
+    local.succeed(&["append", "orders"], "first\n");
+    // These fill the first block.
+    local.succeed(&["append", "orders"], format!("{}\n", "x".repeat(1_000)).repeat(300));
+    local.succeed(&["append", "orders"], "MARKED\n");
+    tier(&local, "orders");
+    local.succeed(&["cluster", "down"], "");
+    for object in search(&store, "MARKED") {
+        let mut bytes = fs::read(&object).unwrap();
+        let at = bytes.windows(6).position(|window| window == b"MARKED").unwrap();
+        bytes[at] ^= 1;
+        fs::write(&object, bytes).unwrap();
+    }
+    local.succeed(&["cluster", "up"], "");
+    assert_eq!(local.succeed(&words("read orders -n 1 -f %s,"), ""), "first,");
+}
+
+#[test]
 fn without_the_tier_all_records_come_home_and_the_store_can_go() {
     let folder = tempfile::tempdir().unwrap();
     let (local, store) = with_store(folder.path(), 3);

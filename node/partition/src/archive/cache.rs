@@ -183,6 +183,7 @@ impl Archive {
                     Err(StoreError::CutShort(_)) => Err(archive.damaged(&segment, "damaged")),
                     read => read,
                 }?;
+                archive.read_wait.note_answer();
                 if range != segment.index_range() {
                     return Ok(Fetched::Data(range.start, bytes));
                 }

@@ -1,6 +1,7 @@
 //! A node's access to the cluster's object store, and what it knows of the backup there.
 //!
 //! - `cache`: the blocks of remote segments that reads have needed.
+//! - `read_wait`: how long those reads wait.
 //! - `times`: when the entries were applied that have no time.
 //!
 //! Nothing here is on the path of an election, and an append waits only for the first check of the
@@ -8,6 +9,7 @@
 //! segments in `cleaner`.
 
 mod cache;
+mod read_wait;
 mod times;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +30,7 @@ use uuid::Uuid;
 
 pub use self::cache::Access;
 use self::cache::Cache;
+use self::read_wait::ReadWait;
 use self::times::AppliedTimes;
 use node_runtime::env::{Clock, Network, WorkClass, run_blocking};
 use node_runtime::limits;
@@ -49,6 +52,7 @@ pub struct Archive {
     /// Signalled when a pass waits for a round.
     pub round_wanted: Notify,
     cache: Cache,
+    pub(crate) read_wait: ReadWait,
     times: AppliedTimes,
 }
 
@@ -71,6 +75,7 @@ impl Archive {
             progress: watch::Sender::default(),
             round_wanted: Notify::new(),
             cache: Cache::default(),
+            read_wait: ReadWait::default(),
             times: AppliedTimes::default(),
         })
     }

@@ -1,10 +1,10 @@
 //! The [blocks](node_core::blocks) of one replica: stores, reads and repairs them.
 //!
-//! The store may have newer blocks than a reader's view. They cover the same offsets with fewer
+//! RocksDB may have newer blocks than a reader's view. They cover the same offsets with fewer
 //! records, so a reader takes what it finds.
 //!
 //! - `read`: batches and stamps, for all reads; `pages`: the blocks of a snapshot.
-//! - `remote`: the blocks in the object store; `lost`: those that it may lack.
+//! - `remote`: the blocks in the object store; `lost`: those that may be missing there.
 
 mod lost;
 mod pages;

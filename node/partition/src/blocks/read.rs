@@ -71,7 +71,11 @@ impl BatchReader {
         let (mut out, mut has_record) = (BytesMut::new(), false);
         let access = if end - start > 1 && bytes_max > 1 { Access::Scan } else { Access::Point };
         'blocks: while run.next_offset < end && (out.len() < bytes_max || !has_record) {
-            let block = self.block_at(run.next_offset, access).await?;
+            let block = match self.block_at(run.next_offset, access).await {
+                // The read that begins at this block gets its error.
+                Err(_) if has_record => break,
+                block => block?,
+            };
             run.is_validated &= block.index.is_validated;
             let first = block.index.records_from(start).first().map(|record| record.offset);
             for batch in quipu_batch::split(block.batches()) {

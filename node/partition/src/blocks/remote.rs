@@ -1,14 +1,13 @@
 //! Reads the blocks that are in the object store.
 //!
-//! Lookups that block on the disk can't wait for the store. They fail with
+//! Lookups that block on the disk can't wait for the object store. They fail with
 //! [`NotFetched`](BatchReadError::NotFetched), and their callers fetch that index and go on.
 
 use std::sync::Arc;
 
 use futures::TryFutureExt as _;
 use node_core::blocks::{Block, BlockIndex, Placed, RemoteSegment, SegmentIndex};
-use node_objects::{StoreError, StoreResult};
-use tokio::time::timeout;
+use node_objects::StoreResult;
 
 use crate::archive::Access;
 use crate::index::IndexError;
@@ -94,8 +93,7 @@ impl BatchReader {
         if matches!(self.disk, WorkClass::Upkeep | WorkClass::Index) {
             return Ok(fetch.await?);
         }
-        let late = |_| Err(StoreError::Failed("it has not answered yet".to_owned()));
-        Ok(timeout(limits::REMOTE_READ_WAIT, fetch).await.unwrap_or_else(late)?)
+        Ok(self.context.archive.read_wait.limit(fetch).await?)
     }
 }
 

@@ -34,7 +34,7 @@ pub struct PartitionView {
     pub checkpoints: Arc<Vec<CheckpointSummary>>,
     pub bytes_total: u64,
     pub(crate) checkpoint_clock: CheckpointClock,
-    /// `None` if the partition was never compacted, erased or proved.
+    /// `None` if the partition was never compacted, erased, proved or uploaded.
     pub sealed: Option<Arc<Sealed>>,
     /// The blocks are those of a snapshot, and newer than the applied entries.
     pub(crate) awaits_entries: bool,
