@@ -175,7 +175,7 @@ def lose_object(scene: Scene, kind: str) -> None:
         check(kind not in ("manifests/", "entries/"), f"verify misses that {name} is {how}")
     cluster.quipu("cluster", "set", "scrub.interval.ms=1000")
     what = f"status to name the gaps of {name}: {verified['gaps']}"
-    wait_for_status(cluster, what, lambda it: has_gaps(it, verified["gaps"]))
+    wait_for_status(cluster, what, lambda it: has_gaps(it, verified))
     cluster.quipu("cluster", "set", "scrub.interval.ms=")
     present_ms = back_up(cluster)
     report, topic = status(cluster), choices.choice(TOPICS)
@@ -210,12 +210,15 @@ def is_offered(report: Any, topic: str, ms: int) -> bool:
     )
 
 
-def has_gaps(report: Any, gaps: Any) -> bool:
-    """Whether a status offers the first moment of none of these gaps."""
-    firsts = [(gap, max(gap["after_ms"] + 1, report["since_ms"])) for gap in gaps]
+def has_gaps(report: Any, verified: Any) -> bool:
+    """Whether a status offers no moment in the gaps that verify has found."""
+    # An older gap of the status may cover only the beginning of a new one.
+    offered_from = [report["since_ms"], *(gap.get("before_ms") or 0 for gap in report["gaps"])]
     return not any(
-        is_offered(report, gap["topic"], ms) and ms < (gap.get("before_ms") or ms + 1)
-        for gap, ms in firsts
+        is_offered(report, gap["topic"], ms)
+        for gap in verified["gaps"]
+        for ms in [gap["after_ms"] + 1, *offered_from]
+        if gap["after_ms"] < ms < (gap.get("before_ms") or verified["through_ms"] + 1)
     )
 
 
