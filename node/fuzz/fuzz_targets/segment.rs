@@ -24,7 +24,7 @@ fn with_checksum(input: &[u8]) -> Vec<u8> {
 }
 
 /// Stubs for the parser's parent modules, which would need RocksDB.
-#[expect(dead_code, reason = "only frames are parsed")]
+#[expect(dead_code, unused_imports, reason = "only frames are parsed")]
 #[path = "../../storage/src"]
 mod storage {
     mod batch;
