@@ -49,7 +49,7 @@ pub struct OffsetCommit {
     pub offset: u64,
     /// Free text of the committer, at most [`OFFSET_METADATA_BYTES_MAX`].
     pub metadata: Option<String>,
-    /// Must be the default before [`FeatureLevel::KAFKA_OFFSETS`].
+    /// Must be the default before `FeatureLevel::KAFKA_OFFSETS`.
     pub kafka: KafkaFields,
 }
 
