@@ -105,6 +105,9 @@ impl HostDisk {
     /// Corrupts an entry of a stopped node. Returns false if the entry does not exist.
     pub(crate) fn damage(&self, key: &[u8], damage: Damage) -> bool {
         if let Some(real) = &mut *self.real() {
+            // A scan moves the entry's row from the store's memory to the disk.
+            let range = KeyRange { start: Bytes::copy_from_slice(key), end: keys::after(key) };
+            drop(real.store.scan(Space::Log, &range, ScanLimit::items(1)));
             real.was_damaged |= real.disk.damage(key, damage.clone());
         }
         self.model.damage(Space::Log, key, damage)
@@ -261,6 +264,10 @@ impl Engine for HostDisk {
             Some(real) => real.stage(&self.model, batch),
             None => self.model.stage(batch),
         }
+    }
+
+    fn write_back(&self) -> Result<(), StorageError> {
+        self.real().as_ref().map_or(Ok(()), |real| real.store.write_back())
     }
 
     fn reach_level(&self, level: FeatureLevel) -> Result<(), StorageError> {

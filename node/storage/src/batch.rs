@@ -78,6 +78,10 @@ impl WriteBatch {
         &self.writes
     }
 
+    pub(super) fn into_writes(self) -> Vec<Write> {
+        self.writes
+    }
+
     /// The approximate size of this batch in the write-ahead log.
     pub fn bytes(&self) -> usize {
         self.bytes

@@ -127,6 +127,12 @@ pub trait Engine: Send + Sync {
         self.write(batch, Durability::Buffered)
     }
 
+    /// Does the work that earlier writes have put off, if enough has accumulated. Call it AFTER
+    /// their callers have been answered. An error is like that of a write.
+    fn write_back(&self) -> Result<(), StorageError> {
+        Ok(())
+    }
+
     /// Allows the formats of `level`. The caller guarantees that no older build opens this store
     /// again.
     fn reach_level(&self, _level: FeatureLevel) -> Result<(), StorageError> {

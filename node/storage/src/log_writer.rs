@@ -422,6 +422,12 @@ async fn run(engine: Arc<dyn Engine>, shared: Arc<Shared>, mut delay: Option<Syn
             shared.counters.wrote(commit.done.len(), bytes, sync);
         }
         shared.finish(commit, &outcome);
+        if outcome.is_ok()
+            && let Err(error) = checked(|| engine.write_back())
+        {
+            shared.fail(error);
+            shared.freed.notify_waiters();
+        }
     }
 }
 

@@ -11,6 +11,7 @@
 //!
 //! - `frame`, `rows`: the formats, as in docs/formats/segment.md; `inspect` prints them.
 //! - `writer`, `reading`, `recovery`: the write path, the read path, and startup.
+//! - `row_buffer`: the newest rows, until the row store gets many at once.
 //! - `doublewrite`: a copy of the last block, in case a power cut tears it.
 //! - `gc`, `usage`, `gc_thread`: garbage collection, counting live bytes, and their thread.
 //! - `sweep`: removes every deleted record from the files, for erasure.
@@ -26,6 +27,7 @@ pub mod inspect;
 mod options;
 mod reading;
 mod recovery;
+mod row_buffer;
 mod rows;
 pub mod simulated;
 mod sweep;
@@ -47,6 +49,7 @@ pub use self::gc::GcOutcome;
 use self::gc::{GarbageCollector, Step};
 use self::gc_thread::GcThread;
 pub use self::options::{GcMode, SegmentOptions};
+use self::row_buffer::RowBuffer;
 pub use self::sweep::Sweep;
 use self::writer::Writer;
 use super::{
@@ -94,7 +97,7 @@ impl SegmentEngine {
         options: SegmentOptions,
     ) -> Result<Self, StorageError> {
         let store = Arc::new(Store {
-            rows,
+            rows: Arc::new(RowBuffer::new(rows, options.buffered_row_bytes)),
             files,
             options,
             writer: std::sync::Mutex::default(),
@@ -201,6 +204,10 @@ impl Engine for SegmentEngine {
             Some(writer) => writer.stage(&self.store, &batch),
             None => self.store.rows.stage(batch),
         }
+    }
+
+    fn write_back(&self) -> Result<(), StorageError> {
+        self.store.rows.write_back()
     }
 
     fn reach_level(&self, level: FeatureLevel) -> Result<(), StorageError> {

@@ -8,6 +8,9 @@ pub struct SegmentOptions {
     /// For an entry of at least this size, the row store holds only a pointer into a segment. It
     /// holds smaller entries inline, since a pointer would save little.
     pub separated_bytes_min: usize,
+    /// The row store gets the rows of the newest frames when they have this size together. More
+    /// would save little, and delay the next sync for longer. With 0 it gets each write at once.
+    pub buffered_row_bytes: usize,
     /// Below this much free disk space, garbage collection keeps no spare files and rewrites
     /// segments sooner. 0 turns that off.
     pub free_bytes_wanted: u64,
@@ -32,6 +35,7 @@ impl SegmentOptions {
         Self {
             segment_bytes: 64 << 20,
             separated_bytes_min: 512,
+            buffered_row_bytes: 16 << 10,
             free_bytes_wanted: 0,
             gc_mode: GcMode::OnThread,
             id_if_new,

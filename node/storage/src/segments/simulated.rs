@@ -29,6 +29,7 @@ impl SegmentOptions {
         Self {
             segment_bytes,
             separated_bytes_min: 100,
+            buffered_row_bytes: 1 << 10,
             gc_mode,
             ..Self::new(0x5157_1b0a_c0de_0001)
         }

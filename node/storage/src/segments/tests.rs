@@ -20,9 +20,10 @@ use crate::keys;
 const SEGMENT_BYTES: u64 = 16 << 10;
 const ENTRY_BYTES: usize = 1_000;
 
-/// Garbage collection runs only when a test calls it.
+/// Garbage collection runs only when a test calls it, and a test finds each row in the row store.
 const OPTIONS: SegmentOptions = SegmentOptions {
     segment_bytes: SEGMENT_BYTES,
+    buffered_row_bytes: 0,
     gc_mode: GcMode::EveryWrites(u64::MAX),
     ..SegmentOptions::new(7)
 };

@@ -29,13 +29,15 @@ pub(super) fn with_seeds(count: u64, mut test: impl FnMut(Rng)) {
 struct Model(BTreeMap<(Space, Bytes), Bytes>);
 
 impl Model {
-    fn of(engine: &dyn Engine) -> Self {
+    fn of(engine: &dyn Engine) -> Result<Self, StorageError> {
         let all = KeyRange { start: Bytes::new(), end: vec![keys::SEGMENT_ROWS].into() };
-        let rows = [Space::Log, Space::State].into_iter().flat_map(|space| {
-            let rows = engine.scan(space, &all, ScanLimit::items(usize::MAX)).unwrap();
-            rows.into_iter().map(move |(key, value)| ((space, key), value))
-        });
-        Self(rows.collect())
+        let mut model = Self::default();
+        for space in [Space::Log, Space::State] {
+            let rows = engine.scan(space, &all, ScanLimit::items(usize::MAX));
+            assert!(!is_damaged(&rows), "{:?}", rows.err());
+            model.0.extend(rows?.into_iter().map(|(key, value)| ((space, key), value)));
+        }
+        Ok(model)
     }
 
     fn after(mut self, batch: &WriteBatch) -> Self {
@@ -88,7 +90,7 @@ fn work(
     ends: &mut BTreeMap<u32, u64>,
     rng: &mut Rng,
 ) -> (Vec<Model>, bool) {
-    let mut states = vec![Model::of(engine)];
+    let mut states = vec![Model::of(engine).unwrap()];
     for _ in 0..rng.usize(..60) {
         if rng.u8(..20) == 0 && engine.reach_level(level).is_err() {
             return (states, false);
@@ -96,6 +98,10 @@ fn work(
         let batch = draw_batch(ends, rng);
         let state = states.last().unwrap().clone().after(&batch);
         states.push(state.clone());
+        let keys = Vec::from_iter(batch.writes().iter().map(|write| match write.clone() {
+            Write::Put { space, key, .. } | Write::Delete { space, key } => (space, key),
+            Write::DeleteRange { space, range } => (space, range.start),
+        }));
         let durability =
             [None, Some(Durability::Buffered), Some(Durability::Synced)][rng.usize(..3)];
         let written = match durability {
@@ -105,9 +111,23 @@ fn work(
         if written.is_err() {
             return (states, false);
         }
-        assert!(durability.is_none() || Model::of(engine) == state, "a write is not visible");
         if durability == Some(Durability::Synced) {
-            states = vec![state];
+            states = vec![state.clone()];
+        }
+        if engine.write_back().is_err() {
+            return (states, false);
+        }
+        if durability.is_none() {
+            continue;
+        }
+        for (space, key) in keys {
+            let expected = state.0.get(&(space, key.clone())).cloned();
+            assert!(engine.get(space, &key) == Ok(expected), "a write is not visible");
+        }
+        // A scan empties the buffer of rows, so only some writes are followed by one.
+        if rng.u8(..4) == 0 {
+            let Ok(found) = Model::of(engine) else { return (states, false) };
+            assert!(found == state, "a write is not visible");
         }
     }
     (states, true)
@@ -132,7 +152,8 @@ fn crash_repeatedly(level: FeatureLevel, slots_bytes: u64) -> u64 {
         let rng = &mut rng;
         let gc_mode = GcMode::EveryWrites(rng.u64(1..9));
         let segment_bytes = slots_bytes + rng.u64(2_000..20_000);
-        let options = SegmentOptions { segment_bytes, gc_mode, ..OPTIONS };
+        let buffered_row_bytes = [0, 100, 4_000][rng.usize(..3)];
+        let options = SegmentOptions { segment_bytes, gc_mode, buffered_row_bytes, ..OPTIONS };
         let disk = SegmentDisk::default();
         let mut ends = BTreeMap::new();
         let mut engine = disk.open(options).unwrap();
@@ -171,7 +192,8 @@ fn crash_repeatedly(level: FeatureLevel, slots_bytes: u64) -> u64 {
             if keeps_all {
                 states.drain(..states.len() - 1);
             }
-            assert!(states.contains(&Model::of(&engine)), "the store has none of the states");
+            let found = Model::of(&engine).unwrap();
+            assert!(states.contains(&found), "the store has none of the states");
         }
         reused += disk.files.reused();
     });
