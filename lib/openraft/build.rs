@@ -1,6 +1,6 @@
-//! Copies the source of the published openraft, lets its queues start empty, and makes the
-//! validation of its state optional. Its protocol does not change. As a build script, this applies
-//! to every build, also to `cargo install --git`.
+//! Copies the source of the published openraft, lets its queues start empty, lets a leader write
+//! without a lease, and makes the validation of its state optional. Raft's safety depends on none of
+//! these. As a build script, this applies to every build, also to `cargo install --git`.
 
 use std::env;
 use std::error::Error;
@@ -8,7 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each has a file, a text that is there once, and its replacement.
-const CHANGES: [(&str, &str, &str); 4] = [
+const CHANGES: [(&str, &str, &str); 5] = [
+    (
+        "core/raft_core.rs",
+        "let mut lh = match self.ensure_writable_leader_handler()",
+        "let mut lh = match self.ensure_leader_handler()",
+    ),
     ("engine/engine_impl.rs", "EngineOutput::new(4096)", "EngineOutput::new(0)"),
     ("engine/engine_output.rs", "pending_capacity = 1024", "pending_capacity = 0"),
     ("raft/mod.rs", "with_capacity(1024 * 8)", "with_capacity(0)"),

@@ -41,6 +41,8 @@ impl Job for AdmissionControl {
         let host = &self.host;
         let rewritten = host.node_ctx.engine.pace_rewriting(self.rewriting_share);
         self.rewriting_share = self.rewriting.charge(rewritten);
+        let polls = &host.metrics().raft.task_polls;
+        polls.inc_by(host.shared.run_queue.polls().saturating_sub(polls.get()));
         let writer = host.writer().stats();
         let earlier = std::mem::replace(&mut self.writer, writer).sync_latency;
         let fastest =

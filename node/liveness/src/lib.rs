@@ -40,7 +40,7 @@ use directory::Directory;
 pub use linearize::Linearizer;
 
 use node_raft::peer::Peers;
-use node_raft::{RaftGroup, ReplicaAddr};
+use node_raft::{RaftGroup, RaftSummary, ReplicaAddr, Role};
 use node_runtime::env::Clock;
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
@@ -223,6 +223,22 @@ impl Liveness {
     /// Whether `node` is this node, or a watched peer that does not count as dead.
     pub fn is_alive(&self, node: NodeUuid) -> bool {
         node == self.me || self.opinion_of(node) != Opinion::Dead
+    }
+
+    /// Whether a local replica leads, and a majority is likely to take its next entry: one has
+    /// acknowledged it recently, or has all its entries and answers node heartbeats. This is only a
+    /// forecast, which spares a round of Raft heartbeats; no read or commit may rely on it.
+    pub fn may_propose(&self, raft: &RaftGroup, summary: &RaftSummary) -> bool {
+        let is_idle_and_connected = || {
+            let is_replaced =
+                self.lead_of(raft.group()).is_some_and(|(_, term)| term > summary.term);
+            summary.committed_index == summary.last_index
+                && !is_replaced
+                && raft.has_majority(|node| self.opinion_of(node) == Opinion::Alive)
+        };
+        summary.role == Role::Leader
+            && !raft.is_handing_over()
+            && (raft.has_fresh_quorum(summary) || is_idle_and_connected())
     }
 
     /// Whether heartbeats to `node` have failed for long enough. A node that is not watched yet is

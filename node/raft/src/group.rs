@@ -295,6 +295,14 @@ impl RaftGroup {
         Ok(Proposed(receiver))
     }
 
+    /// Like [`propose`](Self::propose), but the entry gets `term` or is not proposed.
+    pub async fn propose_in(&self, term: u64, command: Bytes) -> Result<Proposed, RaftGroupError> {
+        let (reply, receiver) = Reply::pair();
+        let write = self.raft.write(Command(command)).responder(reply).with_leader(term);
+        write.await.map_err(stopped)?;
+        Ok(Proposed(receiver))
+    }
+
     /// Proposes a command and waits until it is applied or `deadline` passes.
     pub async fn execute(
         &self,

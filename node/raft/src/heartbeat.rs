@@ -27,12 +27,25 @@ impl RaftGroup {
         sent_at.map(|at| at.map_or(Duration::MAX, |at| at.elapsed())).max().unwrap_or_default()
     }
 
-    pub(super) fn has_fresh_quorum(&self, summary: &RaftSummary) -> bool {
+    /// Whether this replica and the voters on the nodes that `counts` are a majority, in joint
+    /// consensus of both configurations.
+    pub fn has_majority(&self, counts: impl Fn(NodeUuid) -> bool) -> bool {
+        let metrics = self.raft().metrics();
+        let members = metrics.borrow_watched().membership_config.clone();
+        let is_counted = |id: &&u64| {
+            **id == self.replica().0
+                || members.get_node(id).is_some_and(|node| counts(NodeUuid(node.uuid)))
+        };
+        let mut configs = members.get_joint_config().iter();
+        configs.all(|voters| voters.iter().filter(is_counted).count() > voters.len() / 2)
+    }
+
+    pub fn has_fresh_quorum(&self, summary: &RaftSummary) -> bool {
         summary.sole_voter || summary.quorum_age.is_some_and(|age| age < self.quorum_fresh)
     }
 
-    /// Waits until this leader has a recent acknowledgement from a majority, which openraft
-    /// requires for a write. A quiesced leader has none, so this triggers heartbeats.
+    /// Waits until this leader has a recent acknowledgement from a majority, so that one which is
+    /// cut off refuses a write. A quiesced leader has none, so this triggers heartbeats.
     pub async fn ensure_writable(&self, deadline: Instant) -> Result<(), RaftGroupError> {
         self.pause.wait().await;
         let mut retry = limits::QUORUM_RETRY;

@@ -31,7 +31,7 @@ use super::replication::{Progress, replicate};
 use super::transfer::Transfers;
 use super::types::{ReplicaNode, Snapshot, Types, Vote};
 use super::wire::{self, MalformedError};
-use crate::peer::{Lane, PeerError, PeerLink, Peers};
+use crate::peer::{Lane, PeerError, PeerLink, Peers, Reply};
 use node_runtime::admission::{Flow, Permit};
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
@@ -100,6 +100,7 @@ impl Network {
             more: Vec::new(),
         };
         let link = self.peers.link(NodeUuid(node.uuid), &node.address);
+        self.metrics.peer.other_requests_sent.inc();
         link.confirm_leader(request).await
     }
 }
@@ -156,12 +157,24 @@ impl Route {
         self.network.peers.link(self.node, &self.address)
     }
 
+    /// Queues a request, and counts it.
+    pub(super) fn send(&self, lane: Lane, request: Request) -> Result<Reply, PeerError> {
+        let metrics = &self.network.metrics.peer;
+        let counter = match &request {
+            Request::Append(append) if !append.entries.is_empty() => &metrics.appends_sent,
+            Request::Append(_) | Request::Vote(_) => &metrics.other_requests_sent,
+        };
+        self.link().send(lane, request).inspect(|_| {
+            counter.inc();
+        })
+    }
+
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<Types>,
     ) -> Result<StreamAppendResult<Types>, RpcError> {
         let request = Request::Append(wire::append_to_pb(self.target.clone(), &request));
-        let reply = self.link().send(Lane::Control, request)?;
+        let reply = self.send(Lane::Control, request)?;
         append_result(reply.await)
     }
 
@@ -170,7 +183,7 @@ impl Route {
         request: pb::VoteRequest,
         deadline: Duration,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        let reply = self.link().send(Lane::Control, Request::Vote(request))?;
+        let reply = self.send(Lane::Control, Request::Vote(request))?;
         match timeout(deadline, reply).await.map_err(unreachable)? {
             Ok(Response::Vote(response)) => Ok(wire::vote_response_from_pb(response)?),
             other => Err(failure(other)),

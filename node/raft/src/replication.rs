@@ -243,7 +243,7 @@ impl Pipeline<'_> {
         }
         let request = wire::append_to_pb(self.route.target.clone(), request);
         let bytes = payload_bytes(&request);
-        let reply = self.route.link().send(self.lane, Kind::Append(request))?;
+        let reply = self.route.send(self.lane, Kind::Append(request))?;
         self.sent.push_back(Sent { reply, bytes, _permit: permit });
         self.sent_bytes += bytes;
         Ok(())

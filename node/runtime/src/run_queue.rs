@@ -46,7 +46,7 @@ struct State {
     free_slots: usize,
     urgent: VecDeque<Arc<Task>>,
     normal: VecDeque<Arc<Task>>,
-    polls: u32,
+    polls: u64,
     simulated_busy_until: Instant,
 }
 
@@ -93,11 +93,16 @@ impl RunQueue {
         Duration::from_nanos(self.busy_nanos.load(Relaxed))
     }
 
+    /// How often tasks have been polled or have ended.
+    pub fn polls(&self) -> u64 {
+        self.state.lock().polls
+    }
+
     /// Moves a task to `to`, and passes its slot on. Returns whether to time its poll.
     fn leave(&self, task: &Task, to: u8) -> bool {
         let mut state = self.state.lock();
-        state.polls = state.polls.wrapping_add(1);
-        let is_timed = state.polls.is_multiple_of(TIMED_EVERY);
+        state.polls += 1;
+        let is_timed = state.polls.is_multiple_of(TIMED_EVERY.into());
         if task.state.swap(to, Relaxed) == RUNNABLE
             && let Some(next) = state.pass_slot()
         {
@@ -110,7 +115,7 @@ impl RunQueue {
 
 impl State {
     fn pass_slot(&mut self) -> Option<Arc<Task>> {
-        let (first, second) = if self.polls.is_multiple_of(limits::NORMAL_TASK_EVERY) {
+        let (first, second) = if self.polls.is_multiple_of(limits::NORMAL_TASK_EVERY.into()) {
             (&mut self.normal, &mut self.urgent)
         } else {
             (&mut self.urgent, &mut self.normal)

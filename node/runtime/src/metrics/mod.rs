@@ -103,6 +103,8 @@ pub struct RaftMetrics {
     pub moves_begun: CounterMetric,
     /// Entries proposed here and not yet applied.
     pub proposals_in_flight: GaugeMetric,
+    /// Polls of the tasks of all groups.
+    pub task_polls: CounterMetric,
     /// Entries in memory.
     pub cached_bytes: GaugeMetric,
     /// Read index requests that this node sent to leaders, for linearizable reads on followers.
@@ -134,6 +136,10 @@ pub struct PeerMetrics {
     pub heartbeats: CounterMetric,
     /// Node heartbeats that failed or timed out.
     pub heartbeats_missed: CounterMetric,
+    /// Raft appends with entries that this node has sent.
+    pub appends_sent: CounterMetric,
+    /// Its other Raft requests: heartbeats, commit notices, votes and confirmations of a leader.
+    pub other_requests_sent: CounterMetric,
     /// Peers that count as alive.
     pub alive: GaugeMetric,
 }
@@ -286,6 +292,7 @@ impl RaftMetrics {
                 "Entries in memory",
                 Unit::Bytes,
             ),
+            task_polls: registrar.count("raft_task_polls", "Polls of the tasks of Raft groups"),
             read_index_asked: registrar
                 .count("read_index_asked", "Read indices asked of leaders, for reads on followers"),
             read_index_given: registrar.count("read_index_given", "Read indices given as leader"),
@@ -315,6 +322,9 @@ impl PeerMetrics {
             heartbeats: registrar.count("peer_beats", "Node heartbeats answered in time"),
             heartbeats_missed: registrar
                 .count("peer_beats_missed", "Node heartbeats that failed or were late"),
+            appends_sent: registrar.count("peer_appends_sent", "Raft requests with entries"),
+            other_requests_sent: registrar
+                .count("peer_other_requests_sent", "Raft requests without entries"),
             alive: registrar.gauge("peers_alive", "Other nodes that are heard"),
         }
     }
