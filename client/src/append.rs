@@ -96,15 +96,7 @@ impl Client {
         records: Vec<AppendRecord>,
         options: AppendOptions,
     ) -> Result<v1::AppendResponse, AppendError> {
-        let batch = self.build(records, &options)?;
-        let request = v1::AppendRequest {
-            topic: topic.to_owned(),
-            partition,
-            batch,
-            expect_end_offset: options.expect_end_offset,
-            timeout_ms: self.shared.request_timeout_ms(),
-            expect_versions: options.expect_versions.iter().map(KeyVersion::to_wire).collect(),
-        };
+        let request = self.append_request(topic, partition, records, &options)?;
         let target = Target::Leader(topic.to_owned(), partition);
         let policy = self.shared.call_policy(options.identity.is_some());
         self.shared
@@ -128,6 +120,23 @@ impl Client {
         let epoch = u16::try_from(response.producer_epoch)
             .map_err(|_| CallError::bad_response("node", "a producer epoch over 16 bits"))?;
         Ok(ProducerIdentity { id: response.producer_id, epoch, sequence_first: 0 })
+    }
+
+    pub(crate) fn append_request(
+        &self,
+        topic: &str,
+        partition: u32,
+        records: Vec<AppendRecord>,
+        options: &AppendOptions,
+    ) -> Result<v1::AppendRequest, AppendError> {
+        Ok(v1::AppendRequest {
+            topic: topic.to_owned(),
+            partition,
+            batch: self.build(records, options)?,
+            expect_end_offset: options.expect_end_offset,
+            timeout_ms: self.shared.request_timeout_ms(),
+            expect_versions: options.expect_versions.iter().map(KeyVersion::to_wire).collect(),
+        })
     }
 
     pub(crate) fn build(

@@ -19,15 +19,20 @@ use tonic::transport::{Channel as Transport, Endpoint};
 
 use crate::append_stream::AppendStream;
 use crate::breaker::{CircuitBreaker, Circuits};
+use crate::command_stream::CommandStream;
 use crate::config::{ClientConfig, Connector, uri_of};
 use crate::error::{CallError, ConnectError};
 use crate::options::{CallMetadata, ConnectOptions};
 use crate::read_stream::ReadStream;
+use crate::shared_stream::lock;
 use crate::socket::{OneShotConnector, SocketState};
 
 /// The largest HTTP/2 frame that a node may send. Each frame is a system call on both sides, and
 /// the protocol's default is only 16 KiB.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
+
+/// The logins that keep streams open on one connection. Each stream counts against a node's limit.
+const LOGINS_WITH_STREAMS_MAX: usize = 16;
 
 /// A gRPC channel that adds the credentials to each call.
 pub(crate) type Channel = InterceptedService<Transport, CallMetadata>;
@@ -41,8 +46,8 @@ pub(crate) struct Connections {
     /// The connections are not encrypted.
     pub(crate) is_plain: bool,
     call_metadata: CallMetadata,
-    /// A connection's streams have the login of the pool's first client, so no other uses them.
-    has_streams: bool,
+    /// False for a client with a login of its own, whose reads may be of any of a server's users.
+    has_read_stream: bool,
     breaker: CircuitBreaker,
     circuits: Arc<Mutex<Circuits>>,
     open: Arc<Mutex<Open>>,
@@ -60,6 +65,9 @@ struct Open {
     slots: u64,
 }
 
+/// A stream has the login of the call that opened it. Most recently used first.
+type StreamsByLogin = Vec<(CallMetadata, Arc<Streams>)>;
+
 #[derive(Debug, Clone)]
 struct Slot {
     begun_at: Instant,
@@ -67,11 +75,24 @@ struct Slot {
     /// Shared, so that concurrent calls wait for the same connection attempt and its result.
     connecting: Shared<BoxFuture<'static, Result<Transport, CallError>>>,
     ended: Arc<SocketState>,
-    streams: Arc<Streams>,
+    streams: Arc<Mutex<StreamsByLogin>>,
     node: Arc<OnceCell<u64>>,
 }
 
 impl Slot {
+    /// The streams of one login. Those of the least recently used one end with their last call.
+    fn streams_of(&self, login: &CallMetadata) -> Arc<Streams> {
+        let mut all = lock(&self.streams);
+        match all.iter().position(|(known, _)| known == login) {
+            Some(index) => all[..=index].rotate_right(1),
+            None => {
+                all.truncate(LOGINS_WITH_STREAMS_MAX - 1);
+                all.insert(0, (login.clone(), Arc::default()));
+            }
+        }
+        Arc::clone(&all[0].1)
+    }
+
     /// Whether nobody has awaited this connection attempt for a long time. An attempt progresses
     /// only while polled, but its timeout and the node's login timeout keep running, so reusing it
     /// would fail the next call.
@@ -87,13 +108,16 @@ impl Slot {
 pub(crate) struct Streams {
     pub(crate) reads: ReadStream,
     pub(crate) appends: AppendStream,
+    pub(crate) commands: CommandStream,
 }
 
 /// A connection to a node.
 #[derive(Debug, Clone)]
 pub(crate) struct Connection {
     pub(crate) channel: Channel,
-    pub(crate) streams: Option<Arc<Streams>>,
+    pub(crate) streams: Arc<Streams>,
+    /// Large reads on one stream delay each other, so a server's users don't share one.
+    pub(crate) has_read_stream: bool,
     /// The node's id, set once the node is known to belong to this cluster.
     pub(crate) node: Arc<OnceCell<u64>>,
     /// The connection goes to an alias instead of the requested address.
@@ -128,7 +152,7 @@ impl Connections {
             is_plain: options.is_plain(config),
             call_metadata: options.call_metadata()?,
             breaker: options.breaker,
-            has_streams: true,
+            has_read_stream: true,
             circuits: Arc::default(),
             open: Arc::default(),
             connection_closed: Arc::default(),
@@ -138,7 +162,7 @@ impl Connections {
     pub(crate) fn with_login(&self, options: &ConnectOptions) -> Result<Connections, ConnectError> {
         options.check_encrypted(self.is_plain)?;
         let call_metadata = options.call_metadata()?;
-        Ok(Connections { call_metadata, has_streams: false, ..self.clone() })
+        Ok(Connections { call_metadata, has_read_stream: false, ..self.clone() })
     }
 
     pub(crate) fn circuits(&self) -> MutexGuard<'_, Circuits> {
@@ -158,13 +182,17 @@ impl Connections {
             return Err(CallError::unreachable(address, why));
         }
         let slot = self.slot(address);
+        let streams = slot.streams_of(&self.call_metadata);
         match slot.connecting.await {
-            Ok(channel) => {
-                let Slot { number, streams, node, ended, .. } = slot;
-                let channel = InterceptedService::new(channel, self.call_metadata.clone());
-                let streams = self.has_streams.then_some(streams);
-                Ok(Connection { channel, streams, node, is_alias, socket: ended, number })
-            }
+            Ok(channel) => Ok(Connection {
+                channel: InterceptedService::new(channel, self.call_metadata.clone()),
+                streams,
+                has_read_stream: self.has_read_stream,
+                node: slot.node,
+                is_alias,
+                socket: slot.ended,
+                number: slot.number,
+            }),
             Err(error) => {
                 let is_late = slot.begun_at.elapsed() >= self.connect_timeout;
                 if self.discard_slot(address, slot.number) && is_late {
@@ -301,7 +329,8 @@ mod tests {
         let call_metadata = ConnectOptions::default().call_metadata().unwrap();
         let connection = Connection {
             channel: InterceptedService::new(channel, call_metadata),
-            streams: None,
+            streams: Arc::default(),
+            has_read_stream: false,
             node: Arc::default(),
             is_alias: false,
             socket: Arc::clone(&socket),

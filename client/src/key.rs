@@ -3,6 +3,7 @@
 //! The response is validated like a fetch: the checksum matches, every record has the key, and
 //! versions are consecutive.
 
+mod load;
 mod pages;
 
 use std::fmt;
@@ -13,6 +14,7 @@ use quipu_proto::v1;
 use quipu_proto::v1::read_stream_request::Read;
 use quipu_proto::v1::read_stream_response::Result as ReadResult;
 
+pub use self::load::LoadToken;
 pub use self::pages::{BackwardPage, KeyList};
 use crate::calls::Target;
 use crate::client::Client;

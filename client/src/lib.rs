@@ -90,6 +90,7 @@ mod batches;
 mod breaker;
 mod calls;
 mod client;
+mod command_stream;
 mod compression;
 mod config;
 mod connections;
@@ -150,7 +151,9 @@ pub use group::{
 };
 pub use group_description::{GroupDescription, GroupMember, PartitionLag};
 pub use groups::{GroupOffset, Groups, GroupsPage};
-pub use key::{BackwardPage, KeyList, KeyPage, KeyVersion, ReadKeyOptions, VersionedRecord};
+pub use key::{
+    BackwardPage, KeyList, KeyPage, KeyVersion, LoadToken, ReadKeyOptions, VersionedRecord,
+};
 pub use lineage::{Ancestor, Lineage};
 pub use options::ConnectOptions;
 pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};

@@ -25,7 +25,7 @@ pub struct ConnectOptions {
 }
 
 /// The gRPC metadata that is added to each call: credentials and client id.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct CallMetadata(Arc<[(&'static str, AsciiMetadataValue)]>);
 
 impl ConnectOptions {

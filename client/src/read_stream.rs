@@ -24,7 +24,9 @@ pub(crate) type ReadStream = SharedStream<ReadStreamRequest, ReadResult>;
 impl Connection {
     /// Performs one read. The caller must check that the response's variant matches the request's.
     pub(crate) async fn read(self, read: Read) -> Result<Response<ReadResult>, Status> {
-        if let Some(streams) = self.streams.as_ref().filter(|_| !waits(&read))
+        let streams = &self.streams;
+        if self.has_read_stream
+            && !waits(&read)
             && let Some(reply) = streams.reads.send(&self.channel, &read)
             && let Ok(result) = reply.await
         {

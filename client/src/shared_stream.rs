@@ -1,15 +1,28 @@
 //! A gRPC stream that carries the independent calls of one connection, and matches each response to
-//! its caller. `read_stream` and `append_stream` decide when it opens, and what its end means.
+//! its caller.
+//!
+//! An append is not idempotent, so one without an answer is never sent again here. It takes a
+//! stream only AFTER the node has accepted that, and is a unary call until then.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use quipu_proto::v1;
+use futures::{Stream, TryStreamExt as _};
+use quipu_proto::{error_of_status, v1};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
 
 /// Limit on the calls in flight on one stream, equal to the node's limit.
 pub(crate) const UNANSWERED_MAX: usize = 256;
+
+/// One of this many calls opens the stream if there is none. So a program that appends once opens
+/// none, and a node that refuses streams gets few more calls.
+const OPENS_EVERY: u64 = 8;
+
+/// The node's answer, or why the stream has ended without one.
+pub(crate) type Reply<Answer> = Result<Answer, Status>;
 
 /// The connection's handle. Dropping it closes the stream.
 #[derive(Debug)]
@@ -61,6 +74,45 @@ impl<Request, Reply> SharedStream<Request, Reply> {
     }
 }
 
+impl<Request: Send + 'static, Answer: Send + 'static> SharedStream<Request, Reply<Answer>> {
+    /// Sends the request that `with_id` makes; `None` if the stream is full or not accepted yet.
+    /// `open` returns the answers with their ids, or `None` if the node is too old.
+    pub(crate) fn send_if_accepted<Opening, Answers>(
+        &self,
+        with_id: impl FnOnce(u64) -> Request,
+        open: impl FnOnce(ReceiverStream<Request>) -> Opening,
+    ) -> Option<oneshot::Receiver<Reply<Answer>>>
+    where
+        Opening: Future<Output = Result<Option<Answers>, Status>> + Send + 'static,
+        Answers: Stream<Item = Result<(u64, Option<Answer>), Status>> + Send + Unpin,
+    {
+        let mut calls = lock(&self.0);
+        let reply = calls.send(with_id);
+        if calls.may_open() && calls.count.is_multiple_of(OPENS_EVERY) {
+            let (sender, requests) = mpsc::channel(UNANSWERED_MAX);
+            let (shared, opening) = (Arc::clone(&self.0), open(ReceiverStream::new(requests)));
+            let forward_answers = async move {
+                let forwarded = async {
+                    let Some(mut answers) = opening.await? else {
+                        lock(&shared).is_unsupported = true;
+                        return Ok(());
+                    };
+                    lock(&shared).requests = Some(sender);
+                    while let Some((request_id, result)) = answers.try_next().await? {
+                        answer(&shared, request_id, result.map(Ok));
+                    }
+                    Ok(())
+                };
+                let status = status_for_unanswered(forwarded.await);
+                let callers = lock(&shared).end();
+                callers.into_iter().for_each(|caller| drop(caller.send(Err(status.clone()))));
+            };
+            calls.task = Some(tokio::spawn(forward_answers).abort_handle());
+        }
+        reply
+    }
+}
+
 impl<Request, Reply> Calls<Request, Reply> {
     pub(crate) fn may_open(&self) -> bool {
         self.task.is_none() && !self.is_unsupported
@@ -98,6 +150,21 @@ pub(crate) fn answer<Request, Reply>(
         // The caller may have given up.
         let _ = caller.send(reply);
     }
+}
+
+fn status_for_unanswered(end: Result<(), Status>) -> Status {
+    let is_stopping = |error: v1::Error| error.code() == v1::ErrorCode::Stopping;
+    match end {
+        // A node that stops has first answered every request that it has read.
+        Err(status) if error_of_status(&status).is_some_and(is_stopping) => status,
+        // Any other status is about the stream, and leaves the outcome of each append unknown.
+        Err(status) => Status::unavailable(status.message()),
+        Ok(()) => unanswered(),
+    }
+}
+
+pub(crate) fn unanswered() -> Status {
+    Status::unavailable("the stream of appends gave no answer")
 }
 
 pub(crate) fn lock<T>(calls: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -12,13 +12,13 @@ use tonic::Status;
 use tonic::codec::{self, DecodeBuf};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-use crate::v1::{AppendRequest, AppendStreamRequest};
+use crate::v1::{AppendAfterLoadRequest, AppendRequest, AppendStreamRequest, CommandStreamRequest};
 
 /// Limit on an append's fields at all depths: ten times what the most expected versions need.
 const APPEND_FIELDS_MAX: usize = 30_000;
 
-/// Field numbers of the nested messages: `append`, and within it `expect_versions`.
-const NESTED: [u32; 2] = [2, 6];
+/// Field numbers of the nested messages: `append` up to twice, and then `expect_versions`.
+const NESTED: [u32; 3] = [2, 2, 6];
 
 #[derive(Debug)]
 pub(crate) struct Codec<T, U>(ProstCodec<T, U>);
@@ -66,8 +66,10 @@ impl<U: Message + Default + 'static> codec::Decoder for Decoder<U> {
 
 fn has_too_many_fields<U: 'static>(message: &[u8]) -> bool {
     let nested = match TypeId::of::<U>() {
-        id if id == TypeId::of::<AppendStreamRequest>() => &NESTED[..],
-        id if id == TypeId::of::<AppendRequest>() => &NESTED[1..],
+        id if id == TypeId::of::<CommandStreamRequest>() => &NESTED[..],
+        id if id == TypeId::of::<AppendAfterLoadRequest>() => &NESTED[1..],
+        id if id == TypeId::of::<AppendStreamRequest>() => &NESTED[1..],
+        id if id == TypeId::of::<AppendRequest>() => &NESTED[2..],
         _ => return false,
     };
     let mut count = 0;

@@ -81,3 +81,11 @@ impl v1::AppendRequest {
         prost::Message::encoded_len(self) <= UNORDERED_BYTES_MAX
     }
 }
+
+impl v1::AppendAfterLoadRequest {
+    /// Whether the request is within [`UNORDERED_BYTES_MAX`], so that `CommandStream` takes it.
+    #[must_use]
+    pub fn is_small(&self) -> bool {
+        prost::Message::encoded_len(self) <= UNORDERED_BYTES_MAX
+    }
+}

@@ -6,21 +6,14 @@
 mod command;
 mod snapshot;
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use quipu_event::{Event, EventError};
-use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
 use crate::error::{AdminError, AppendError, Code, ErrorCode, ReadError};
 use crate::events::Parts;
-use crate::key::{KeyVersion, ReadKeyOptions, VersionedRecord};
-use crate::record::{AppendRecord, ConsumedRecord};
-
-/// Longest backoff after a version conflict, in milliseconds. Without a backoff, the same writer
-/// could lose the race forever.
-const PAUSE_MS_MAX: u64 = 50;
+use crate::key::{KeyPage, ReadKeyOptions, VersionedRecord};
+use crate::record::ConsumedRecord;
 
 /// State that is built by applying the events of one key in order.
 pub trait Aggregate: Clone {
@@ -241,72 +234,41 @@ impl<A: Aggregate> Repository<A> {
                 Err(ReadError::KeyGone { .. }) if self.skip_erased(loaded, to).await? => continue,
                 page => page?,
             };
-            let parts =
-                if self.empty.reads_decoded_data() { Parts::All } else { Parts::Attributes };
-            let records = page.records.iter().map(|versioned| &versioned.record).collect();
-            let reader = self.client.reader_of(parts, &self.topic, records).await?;
-            for versioned @ VersionedRecord { version, record } in &page.records {
-                // A separate reading, so that the aggregate sees only the errors of what it reads.
-                let event = reader.event(record);
-                let time_ms = event.time_ms();
-                if !to.includes(*version, time_ms) {
-                    loaded.invalid_time_next =
-                        event.error().filter(|_| matches!(to, Moment::Time(_))).cloned();
-                    return Ok(());
-                }
-                let failed = |error| RepositoryError::Event { version: *version, error };
-                loaded.state.apply_event(record, &reader.event(record)).map_err(failed)?;
-                loaded.version = *version;
-                loaded.position_last = Some((record.partition, record.offset));
-                loaded.time_ms = loaded.time_ms.max(time_ms);
-                applied(versioned, &loaded.state);
-            }
-            if page.next_after().is_none() {
+            if !self.apply_page(loaded, &page, to, &mut applied).await? {
                 break;
             }
         }
         Ok(())
     }
 
-    /// Runs a command: loads the aggregate, calls `decide` for the new events, and appends them
-    /// under the key if the aggregate has not changed meanwhile. On a conflict, `decide` is called
-    /// again with the new state, until the client's `retry_timeout` expires. Returns the version
-    /// that `decide` saw.
-    ///
-    /// With `ids=unique`, a command counts as appended if the key has all its ids. So derive each
-    /// event's id from the command and the event's place in it, never from the version.
-    ///
-    /// # Errors
-    /// See [`RepositoryError`].
-    pub async fn execute<E: Into<AppendRecord>>(
+    /// Applies the events of a page up to `to`. Returns whether the next page is needed.
+    async fn apply_page(
         &self,
-        key: impl Into<Bytes>,
-        mut decide: impl FnMut(&A) -> Result<Vec<E>, A::Error>,
-    ) -> Done<u64, A> {
-        let key = key.into();
-        let mut loaded = self.load(key.clone(), Moment::Now).await?;
-        let partition = self.client.partition_of_key(&self.topic, &key).await;
-        let partition = partition.map_err(ReadError::from)?;
-        let deadline = self.client.shared.deadline();
-        let mut pause_ms = 1;
-        loop {
-            let events = decide(&loaded.state).map_err(RepositoryError::Refused)?;
-            let keyed = |event: E| AppendRecord { key: Some(key.clone()), ..event.into() };
-            let records = Vec::from_iter(events.into_iter().map(keyed));
-            if records.is_empty() {
-                return Ok(loaded.version);
+        loaded: &mut Loaded<A>,
+        page: &KeyPage,
+        to: Moment,
+        mut applied: impl FnMut(&VersionedRecord, &A),
+    ) -> Done<bool, A> {
+        let parts = if self.empty.reads_decoded_data() { Parts::All } else { Parts::Attributes };
+        let records = page.records.iter().map(|versioned| &versioned.record).collect();
+        let reader = self.client.reader_of(parts, &self.topic, records).await?;
+        for versioned @ VersionedRecord { version, record } in &page.records {
+            // A separate reading, so that the aggregate sees only the errors of what it reads.
+            let event = reader.event(record);
+            let time_ms = event.time_ms();
+            if !to.includes(*version, time_ms) {
+                loaded.invalid_time_next =
+                    event.error().filter(|_| matches!(to, Moment::Time(_))).cloned();
+                return Ok(false);
             }
-            let expected = KeyVersion::new(key.clone(), loaded.version);
-            match self.append_command(partition, records, expected).await {
-                Err(RepositoryError::Append(AppendError::VersionConflict { .. }))
-                    if Instant::now() < deadline => {}
-                appended => return appended.map(|()| loaded.version),
-            }
-            let pause = Duration::from_millis(self.client.shared.rng().u64(..pause_ms));
-            sleep(pause).await;
-            pause_ms = PAUSE_MS_MAX.min(2 * pause_ms);
-            self.advance(&mut loaded, Moment::Now, |_, _| {}).await?;
+            let failed = |error| RepositoryError::Event { version: *version, error };
+            loaded.state.apply_event(record, &reader.event(record)).map_err(failed)?;
+            loaded.version = *version;
+            loaded.position_last = Some((record.partition, record.offset));
+            loaded.time_ms = loaded.time_ms.max(time_ms);
+            applied(versioned, &loaded.state);
         }
+        Ok(page.next_after().is_some())
     }
 
     fn empty_at(&self, key: Bytes, version: u64) -> Loaded<A> {

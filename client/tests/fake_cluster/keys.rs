@@ -45,6 +45,26 @@ async fn a_key_is_read_page_by_page_without_the_records_of_others() {
     assert_eq!((none.records.len(), none.version), (0, 0));
 }
 
+/// The fake lacks the service `Commands`, as nodes up to release 0.4 do.
+#[tokio::test(start_paused = true)]
+async fn an_older_node_gives_no_token_and_appends_nothing_for_that_of_a_newer_one() {
+    let cluster = FakeCluster::start(1);
+    let client = cluster.client().await;
+    let append_after = async |version, token| {
+        let (records, options) = (vec![event("a", "x")], expecting("a", version));
+        client.append_after_load("t", 0, records, options, token).await
+    };
+    // Enough calls to try the stream too.
+    for version in 0..20 {
+        let (page, token) = client.load_key("t", "a", ReadKeyOptions::default()).await.unwrap();
+        assert_eq!((page.version, token), (version, None));
+        let refused = append_after(version, Some("1-1".to_owned().into())).await.unwrap_err();
+        assert_eq!(refused, AppendError::VersionConflict { actual: KeyVersion::new("a", version) });
+        append_after(version, None).await.unwrap();
+    }
+    assert_eq!(cluster.values(0).len(), 20);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_version_conflict_is_reported_with_its_key() {
     let cluster = FakeCluster::start(1);

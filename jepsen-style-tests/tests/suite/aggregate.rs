@@ -12,11 +12,13 @@ mod read_model;
 use std::time::Duration;
 
 use crate::one_node::OneNode;
-use event_sourced_aggregate::Stock;
+use event_sourced_aggregate::{Stock, StockError};
 use quipu_client::{
     AppendOptions, AppendRecord, Client, ClientConfig, CommitMode, FetchOptions, GroupConfig,
     Header, Moment, NewEvent, NewTopic, Repository, RepositoryError, Snapshots,
 };
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 use tokio::time::{sleep, timeout};
 
 const SOON: Duration = Duration::from_secs(30);
@@ -72,6 +74,41 @@ async fn a_command_is_stored_whole_or_fails() {
     assert_eq!([execute("a", "33").await, execute("b", "1").await], [Err(0), Err(0)]);
     assert_eq!(execute("a", "24").await, Err(1));
     assert_eq!(stocks.load("a", Moment::Now).await.unwrap().version, 3);
+    node.stop().await;
+}
+
+/// The first call of `decide` replaces the topic by one in which the key has the same version, so
+/// its load is stale although no version shows that.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_decision_on_a_stale_load_does_not_count() {
+    let (node, client) = with_topics(&["stock"]).await;
+    let stocks = Repository::new(&client, "stock", Stock::default());
+    let apples = |count: i64| NewEvent::new("/", "apples").subject("k").json(count.to_string());
+    let replace_topic = async |count| {
+        client.admin().delete_topic("stock").await.unwrap();
+        create(&client, "stock").await;
+        append(&client, "stock", apples(count), 1).await;
+    };
+    // The states that `decide` sees if it returns this many events, or refuses.
+    let seen = async |event_count: Option<usize>, is_stale: bool| {
+        replace_topic(1).await;
+        let mut seen = Vec::new();
+        let executed = stocks.execute("k", |stock| {
+            if is_stale && seen.is_empty() {
+                block_in_place(|| Handle::current().block_on(replace_topic(2)));
+            }
+            seen.push(stock.apples);
+            event_count.map(|count| vec![apples(0); count]).ok_or(StockError::SoldOut)
+        });
+        assert_eq!(Box::pin(executed).await.ok(), event_count.map(|_| 1));
+        let version = stocks.load("k", Moment::Now).await.unwrap().version;
+        assert_eq!(version, 1 + u64::from(event_count == Some(1)));
+        seen
+    };
+    for (event_count, if_fresh) in [(Some(1), &[1][..]), (Some(0), &[1]), (None, &[1, 1])] {
+        assert_eq!(seen(event_count, false).await, if_fresh, "{event_count:?}");
+        assert_eq!(seen(event_count, true).await, [1, 2], "{event_count:?}");
+    }
     node.stop().await;
 }
 

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use node_core::partition::KeyHash;
 use quipu_batch::{Header, ProducerIdentity, RecordView, names};
 use quipu_client::{
-    AppendOptions, AppendRecord, ErrorCode, EventReader, KeyVersion, ReadKeyOptions,
+    AppendOptions, AppendRecord, ErrorCode, EventReader, KeyVersion, LoadToken, ReadKeyOptions,
 };
 use quipu_event::{Attribute, Event};
 
@@ -30,6 +30,8 @@ pub struct Append {
     pub records: Vec<AppendRecord>,
     /// The version that the key of all records must have.
     pub expected: Option<KeyVersion>,
+    /// The load that has returned that version, if the append must confirm it.
+    pub load_token: Option<LoadToken>,
     pub idempotency: Option<IdempotencyKey>,
 }
 
@@ -60,7 +62,7 @@ impl Session {
     /// The outcome of an error is unknown if some partitions have taken their records.
     pub fn append(&self, topic: Topic, append: Append) -> BoxFuture<'_, ApiResult<Appended>> {
         Box::pin(async move {
-            let Append { mut records, expected, idempotency } = append;
+            let Append { mut records, expected, load_token, idempotency } = append;
             check_sizes(&topic, &records)?;
             // The leader charges the bytes, but its refusal would be retried until the deadline.
             self.ctx.throttle(Meter::BytesIn, 0).await?;
@@ -78,9 +80,10 @@ impl Session {
             let options = AppendOptions { expect_versions, identity, ..AppendOptions::default() };
             // The client library repeats only a batch with a producer id; unique ids suffice.
             let copy = (has_unique_ids && identity.is_none()).then(|| records.clone());
-            match (self.send(&topic, records, &options, &mut events).await, copy) {
+            match (self.send(&topic, records, &options, &load_token, &mut events).await, copy) {
                 (Err(error), Some(records)) if error.code == ErrorCode::LeadershipLost => {
-                    let repeated = self.send(&topic, records, &options, &mut events).await;
+                    let repeated =
+                        self.send(&topic, records, &options, &load_token, &mut events).await;
                     repeated.map_err(|next| {
                         if next.code == ErrorCode::KeyVersionConflict { next } else { error }
                     })?;
@@ -100,6 +103,7 @@ impl Session {
         topic: &Topic,
         records: Vec<AppendRecord>,
         options: &AppendOptions,
+        load_token: &Option<LoadToken>,
         events: &mut [Placed],
     ) -> ApiResult<()> {
         let mut batches: BTreeMap<u32, (Vec<usize>, Vec<AppendRecord>)> = BTreeMap::new();
@@ -107,8 +111,9 @@ impl Session {
             batches.entry(events[index].partition).or_default().extend([(index, record)]);
         }
         let results = concurrently(batches, |(partition, (indexes, records))| async move {
+            let (options, token) = (options.clone(), load_token.clone());
             let appended =
-                self.client.append_raw(topic.name(), partition, records, options.clone());
+                self.client.append_after_load(topic.name(), partition, records, options, token);
             Ok((indexes, appended.await.converted()))
         });
         let mut failure = None;

@@ -64,7 +64,8 @@ where
         };
         let span = tracing::debug_span!("call", method = request.uri().path());
         // An append is never treated as large: its bytes are records, which are not decoded here.
-        let call = if request.uri().path().starts_with("/quipu.v1.Log/Append") {
+        let appends = ["/quipu.v1.Log/Append", "/quipu.v1.Commands/Append"];
+        let call = if appends.iter().any(|prefix| request.uri().path().starts_with(prefix)) {
             self.inner.call(request).boxed()
         } else {
             let arrived = Arc::new(AtomicUsize::new(0));

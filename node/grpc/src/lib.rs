@@ -7,8 +7,8 @@
 //! - `serve` and `connection`: the listener and its sockets.
 //! - `login`: authentication and the request quota.
 //! - `admission`: the limit on concurrent calls.
-//! - The service: `log` (with `append_stream`, `read_stream` and `follow`), `events`, `groups`,
-//!   `queries`, `admin` or `access`. They use `convert` for messages and `status` for errors.
+//! - The service: `log` (with `append_stream`, `read_stream` and `follow`), `commands`, `events`,
+//!   `groups`, `queries`, `admin` or `access`. `convert` has their messages, `status` the errors.
 //! - `delivery`: holds a read's memory until the response is sent. `date_header` adds the date.
 //!
 //! `peer_server` serves other nodes; `health` and `reflection` serve generic tools.
@@ -21,6 +21,7 @@ mod access;
 mod admin;
 mod admission;
 mod append_stream;
+mod commands;
 mod connection;
 mod convert;
 mod data;
@@ -48,6 +49,7 @@ use futures::{Stream, StreamExt as _};
 use quipu_proto::MESSAGE_BYTES_MAX;
 use quipu_proto::v1::access_server::AccessServer;
 use quipu_proto::v1::admin_server::AdminServer;
+use quipu_proto::v1::commands_server::CommandsServer;
 use quipu_proto::v1::data_server::DataServer;
 use quipu_proto::v1::events_server::EventsServer;
 use quipu_proto::v1::groups_server::GroupsServer;
@@ -61,6 +63,7 @@ use tonic_health::pb::health_server::HealthServer;
 use self::access::AccessService;
 use self::admin::AdminService;
 use self::admission::Admission;
+use self::commands::CommandsService;
 use self::data::DataService;
 use self::events::EventsService;
 use self::groups::GroupsService;
@@ -91,6 +94,9 @@ pub(crate) fn services(ctx: Arc<RequestContext>, gateway: Arc<Gateway>) -> Route
     let log = LogServer::new(LogService)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let commands = CommandsServer::new(CommandsService)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let events = EventsServer::new(EventsService)
         .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -116,6 +122,7 @@ pub(crate) fn services(ctx: Arc<RequestContext>, gateway: Arc<Gateway>) -> Route
         .max_decoding_message_size(limits::GROUPS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
     let routes = Routes::new(for_clients(&ctx, admission.over(log)))
+        .add_service(for_clients(&ctx, admission.over(commands)))
         .add_service(for_clients(&ctx, admission.over(events)))
         .add_service(for_clients(&ctx, admission.over(data)))
         .add_service(for_clients(&ctx, admission.over(keys)))

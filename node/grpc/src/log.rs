@@ -148,7 +148,9 @@ pub(super) async fn list_offsets(
     Ok(convert::offsets_found(found))
 }
 
-fn begin_stream<T>(request: &Request<T>) -> Result<(Arc<RequestContext>, Permit), Status> {
+pub(super) fn begin_stream<T>(
+    request: &Request<T>,
+) -> Result<(Arc<RequestContext>, Permit), Status> {
     let ctx = context_of(request);
     let permit =
         ctx.local_node().and_then(|_| ctx.streams.take()).map_err(ApiError::into_status)?;

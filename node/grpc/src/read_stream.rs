@@ -20,21 +20,32 @@ use node_service::access::Meter;
 use node_service::error::ApiError;
 use node_service::read::Reservation;
 
-/// Returns the stream of responses to `requests`. An undecodable request ends the stream. So does
-/// the node's shutdown, after the reads in progress have been answered.
+/// Returns the stream of responses to `requests`.
 pub(super) fn answers(
     requests: impl Stream<Item = Result<v1::ReadStreamRequest, Status>> + Send + 'static,
     ctx: Arc<RequestContext>,
 ) -> impl Stream<Item = Message<v1::ReadStreamResponse>> + Send {
+    pipelined(requests, ctx, |ctx, request| async move {
+        let mut memory = ctx.read_memory.reservation(limits::CALL_WITHIN);
+        (answer(&ctx, request, &mut memory).await, memory)
+    })
+}
+
+/// Serves requests concurrently. An undecodable request ends the stream. So does the node's
+/// shutdown, after the requests in progress have been answered.
+pub(super) fn pipelined<Request: Send, Response: Send, Serving>(
+    requests: impl Stream<Item = Result<Request, Status>> + Send + 'static,
+    ctx: Arc<RequestContext>,
+    serve: fn(Arc<RequestContext>, Request) -> Serving,
+) -> impl Stream<Item = Message<Response>> + Send
+where
+    Serving: Future<Output = (Response, Reservation)> + Send,
+{
     let stop = ctx.node_ctx.stop.clone();
     let requests = requests.take_until(stop.clone().cancelled_owned());
     let responses = requests.map(move |request| {
         let ctx = ctx.clone();
-        async move {
-            let mut memory = ctx.read_memory.reservation(limits::CALL_WITHIN);
-            let response = answer(&ctx, request?, &mut memory).await;
-            Ok((response, memory))
-        }
+        async move { Ok(serve(ctx, request?).await) }
     });
     let why = futures::stream::once(async move { stop.is_cancelled() }).filter_map(|is_stopping| {
         let stopping = || Err(ApiError::stopping().into_status());

@@ -23,14 +23,16 @@ pub(crate) fn handshake(request: &Request) -> Option<Response> {
 /// Whether the caller wants no body in a successful answer (RFC 7240). Knative says `reply`, and
 /// takes any body but a CloudEvent for a failure.
 pub(crate) fn prefers_no_body(headers: &HeaderMap) -> bool {
-    let prefers = |wanted: &str| {
-        let mut preferences = elements(headers, HeaderName::from_static("prefer"));
-        preferences.any(|preference| {
-            let value = preference.split(';').next().unwrap_or_default();
-            value.replace([' ', '"'], "").eq_ignore_ascii_case(wanted)
-        })
-    };
-    prefers("return=minimal") || prefers("reply") && !prefers("return=representation")
+    prefers(headers, "return=minimal")
+        || prefers(headers, "reply") && !prefers(headers, "return=representation")
+}
+
+/// Whether the header `Prefer` (RFC 7240) has this preference.
+pub(crate) fn prefers(headers: &HeaderMap, wanted: &str) -> bool {
+    elements(headers, HeaderName::from_static("prefer")).any(|preference| {
+        let value = preference.split(';').next().unwrap_or_default();
+        value.replace([' ', '"'], "").eq_ignore_ascii_case(wanted)
+    })
 }
 
 #[cfg(test)]

@@ -30,10 +30,11 @@ pub use self::result::{AppendError, Appended};
 use self::result::{AppendResult, append_result};
 use super::entry_builder::EntryBuilder;
 use super::index::OffsetIndex;
+use super::load::LoadToken;
 use super::machine::PartitionShared;
 use super::{Partition, PartitionContext};
 use node_liveness::GroupActivity;
-use node_raft::{Applied, GroupLog, LogCommandBytes, RaftGroup, Role};
+use node_raft::{Applied, GroupLog, LogCommandBytes, RaftGroup, RaftGroupError, Role};
 use node_runtime::admission::Permit;
 use node_runtime::limits;
 
@@ -61,6 +62,8 @@ pub struct NewAppend {
     pub step: Option<Box<TransactionStep>>,
     /// Wait for keys and ids that the transaction of another producer has locked.
     pub waits_for_locks: bool,
+    /// The load that this append confirms.
+    pub load_token: Option<LoadToken>,
 }
 
 impl NewAppend {
@@ -79,6 +82,7 @@ impl NewAppend {
             log_append_time: false,
             step: None,
             waits_for_locks: true,
+            load_token: None,
         }
     }
 }
@@ -86,6 +90,7 @@ impl NewAppend {
 struct QueuedAppend {
     append: AppendBatch,
     log_append_time: bool,
+    load_token: Option<LoadToken>,
     deadline: Instant,
     reply: oneshot::Sender<AppendResult>,
     held: Held,
@@ -143,6 +148,7 @@ impl Partition {
             log_append_time,
             step,
             waits_for_locks,
+            load_token,
         } = append;
         // Readers wait for a marker, so neither a full disk nor a pause holds it back.
         let is_marker = step.as_ref().is_some_and(|step| step.marker.is_some());
@@ -190,7 +196,8 @@ impl Partition {
         let appender = self.appender.get_or_init(|| Appender::start(self));
         let (sender, reply) = oneshot::channel();
         let held = Held { _bytes: permit, admitted, validating };
-        let waiting = QueuedAppend { append, log_append_time, deadline, reply: sender, held };
+        let waiting =
+            QueuedAppend { append, log_append_time, load_token, deadline, reply: sender, held };
         match tokio::time::timeout_at(deadline, appender.queue.send(Box::new(waiting))).await {
             Ok(Ok(())) => Ok(Ticket { reply, deadline }),
             Ok(Err(_)) => Err(AppendError::Stopped(Cause::new("the replica is closing"))),
@@ -304,13 +311,31 @@ impl Worker {
         while in_flight.next().await.is_some() {}
     }
 
+    /// Waits until a majority is likely to take an entry, so that a leader which is cut off refuses
+    /// appends instead of leaving their outcome unknown. Returns the leader's term.
+    async fn writable_term(&self, deadline: Instant) -> Result<u64, RaftGroupError> {
+        let summary = self.raft.summary();
+        if self.context.linearizer.liveness.may_propose(&self.raft, &summary) {
+            return Ok(summary.term);
+        }
+        self.raft.ensure_writable(deadline).await?;
+        Ok(self.raft.summary().term)
+    }
+
     /// Proposes one entry. The returned future sends each append its result.
     async fn propose(&mut self, mut pending: Vec<QueuedAppend>) -> Option<BoxFuture<'static, ()>> {
         self.activity.touch();
         let deadline = pending.iter().map(|waiting| waiting.deadline).min()?;
-        if let Err(failure) = self.raft.ensure_writable(deadline).await {
-            reject(pending, &failure.into());
-            return None;
+        let term = match self.writable_term(deadline).await {
+            Ok(term) => term,
+            Err(failure) => {
+                reject(pending, &failure.into());
+                return None;
+            }
+        };
+        let group = self.raft.group();
+        for QueuedAppend { append, load_token, .. } in &mut pending {
+            load_token.inspect(|token| token.enforce(LoadToken { group, term }, append));
         }
         self.clock.observe(self.shared.view.borrow().time_last);
         let time = self.clock.stamp(self.context.clock.now_ms());
@@ -326,10 +351,9 @@ impl Worker {
         let command = Append { time, batches }.encode();
         // A writer that expects a version will load the key again.
         let to_cache = has_conditions.then(|| (self.context.clone(), command.clone()));
-        let group = self.raft.group();
         let held = self.context.metrics.raft.proposals_in_flight.hold(1);
         let proposed_at = Instant::now();
-        let proposed = match self.raft.propose(command).await {
+        let proposed = match self.raft.propose_in(term, command).await {
             Ok(proposed) => proposed,
             Err(failure) => {
                 let failure = AppendError::from(failure);

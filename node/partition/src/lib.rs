@@ -40,6 +40,7 @@ pub mod findings;
 mod index;
 mod key_store;
 mod list_keys;
+mod load;
 mod location;
 mod machine;
 mod memory;
@@ -82,6 +83,7 @@ pub use fetch::{
     FetchQuery, Fetched, Isolation, OffsetPosition, OffsetQuery, OffsetsFound, TermEnd,
 };
 pub use list_keys::{KeyList, KeyListCursor, KeyListQuery};
+pub use load::LoadToken;
 pub use machine::{PartitionMachine, PartitionShared, PartitionView};
 pub use memory::{ReadMemory, Reservation};
 pub use proofs::{ProofQuery, ProveError};

@@ -22,7 +22,7 @@ use super::{ApiResult, KeyVersion, RequestContext, deadline, keys, route};
 use crate::access::{self, Meter, Operation};
 use crate::transactions::{Scope, TransactionalWrite};
 pub use node_partition::Appended;
-use node_partition::{AppendError, NewAppend, Partition, Ticket};
+use node_partition::{AppendError, LoadToken, NewAppend, Partition, Ticket};
 use node_replica::cluster_node::ClusterNode;
 use node_runtime::limits;
 use node_runtime::metrics::{InFlight, Metrics};
@@ -47,6 +47,7 @@ pub struct Append {
 pub struct AppendRequest {
     protocol: Protocol,
     scope: Scope,
+    load_token: Option<LoadToken>,
     budget: Mutex<Budget>,
 }
 
@@ -96,6 +97,24 @@ pub async fn enqueue(
     AppendRequest::new(Protocol::Native).enqueue(ctx, request).await
 }
 
+/// Like [`enqueue`], for an append that confirms the load which has returned `load_token`.
+pub async fn enqueue_after_load(
+    ctx: &RequestContext,
+    request: ApiResult<Append>,
+    load_token: &str,
+) -> Result<PendingAppend, ApiError> {
+    let parsed = load_token.parse();
+    let request = request.and_then(|append| match parsed {
+        Err(error) => Err(ApiError::invalid(format!("load_token: {error}"))),
+        Ok(_) if append.expect_versions.is_empty() => {
+            Err(ApiError::invalid("load_token: needs an expected version"))
+        }
+        Ok(_) => Ok(append),
+    });
+    let appends = AppendRequest { load_token: parsed.ok(), ..AppendRequest::new(Protocol::Native) };
+    appends.enqueue(ctx, request).await
+}
+
 /// Like [`enqueue`], without authorization and quotas, for the node's own records.
 pub async fn validate_and_enqueue(
     cluster_node: Arc<ClusterNode>,
@@ -117,7 +136,7 @@ impl AppendRequest {
     }
 
     fn new(protocol: Protocol) -> Self {
-        Self { protocol, scope: Scope::Plain, budget: Mutex::default() }
+        Self { protocol, scope: Scope::Plain, load_token: None, budget: Mutex::default() }
     }
 
     /// Like [`enqueue`], for one of the request's batches.
@@ -225,6 +244,7 @@ impl AppendRequest {
             validated,
             on_disk,
             log_append_time,
+            load_token: self.load_token,
         };
         let ticket = target.partition.enqueue(append).await;
         let ticket = ticket.map_err(|failure| target.map_error(failure))?;

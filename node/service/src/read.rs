@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 pub use self::keys::{
     Backward, KeyList, KeyListCursor, KeyRead, ListKeys, ReadKey, RecordRef, erased_version,
-    list_keys, read_key,
+    list_keys, load_key, read_key,
 };
 use super::error::ApiError;
 use super::names::TopicPartition;

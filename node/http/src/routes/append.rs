@@ -5,7 +5,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use quipu_batch::{Header, names};
-use quipu_client::{AppendRecord, KeyVersion};
+use quipu_client::{AppendRecord, KeyVersion, LoadToken};
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -36,6 +36,9 @@ pub(super) struct KeyAppendQuery {
     /// Makes plain data a CloudEvent of this type, with a new id.
     r#type: Option<String>,
     key_base64: Option<String>,
+    /// From the read that has returned the expected version. The append then also fails with 412
+    /// if that read may have been stale.
+    load_token: Option<String>,
 }
 
 #[derive(IntoParams)]
@@ -105,7 +108,7 @@ pub(super) async fn append(
             record.key = Some(key.into_owned().into());
         }
     }
-    send(&session, topic, &headers, records).await
+    send(&session, topic, &headers, records, None).await
 }
 
 /// Append events to a key, all or none.
@@ -129,7 +132,7 @@ pub(super) async fn append_to_key(
     let _memory = memory.reserve(&size)?;
     let mut records = typed(events.into_records()?, query.r#type)?;
     records.iter_mut().for_each(|record| record.key = Some(key.clone()));
-    send(&session, topic, &headers, records).await
+    send(&session, topic, &headers, records, query.load_token.map(LoadToken::from)).await
 }
 
 async fn send(
@@ -137,10 +140,12 @@ async fn send(
     topic: Topic,
     headers: &HeaderMap,
     records: Vec<AppendRecord>,
+    load_token: Option<LoadToken>,
 ) -> Reply<Response> {
     let conditions = Conditions::of(headers)?;
     let (expected, idempotency) = (conditions.expected(&records)?, conditions.idempotency()?);
-    let appended = session.append(topic, Append { records, expected, idempotency }).await?;
+    let append = Append { records, expected, load_token, idempotency };
+    let appended = session.append(topic, append).await?;
     let version = appended.version.map(etag);
     Ok(if webhook::prefers_no_body(headers) {
         (StatusCode::NO_CONTENT, version, ()).into_response()

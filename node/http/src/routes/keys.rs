@@ -1,5 +1,6 @@
 //! Lists a topic's keys, and reads the events of one. `state` folds them.
 
+use axum::http::HeaderMap;
 use futures::FutureExt as _;
 use quipu_client::{ReadError, ReadKeyOptions};
 use quipu_proto::v1::KeyListCursor;
@@ -11,6 +12,7 @@ use super::Caller;
 use crate::extract::{self, ETag, Json, KeyPath, Path, Query, TopicPath, etag};
 use crate::outgoing::{self, Event, Key};
 use crate::problem::{Problem, Reply};
+use crate::webhook::prefers;
 use node_runtime::limits;
 use node_service::access::Operation;
 
@@ -32,6 +34,9 @@ pub(super) struct KeyPage {
     version: u64,
     /// There are events after this page.
     more: bool,
+    /// The page may be stale, until an append with this token succeeds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    load_token: Option<String>,
 }
 
 #[derive(Deserialize, IntoParams)]
@@ -58,32 +63,40 @@ struct KeyVersion {
 }
 
 /// Read a page of a key's events.
+///
+/// With `Prefer: load-token`, the read may leave its confirmation to the append that follows.
 #[utoipa::path(get, path = "/v1/topics/{topic}/keys/{key}/events", tag = "keys",
     params(KeyPath, KeyQuery), responses((status = 200, body = KeyPage, headers(("ETag")))))]
 pub(super) async fn read_key(
     session: Caller,
     Path(path): Path<KeyPath>,
     Query(query): Query<KeyQuery>,
+    headers: HeaderMap,
 ) -> Reply<(ETag, Json<KeyPage>)> {
     session.topic(Operation::Read, &path.topic).await?;
     let (key, limit) = (path.key(query.key_base64.as_deref())?, extract::limit(query.limit)?);
     let after_version = query.after.unwrap_or(0);
     let options = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
     let (client, topic) = (&session.client, &path.topic);
-    let page = client.read_key(topic, key.clone(), options.clone()).boxed().await;
+    let page = if prefers(&headers, "load-token") {
+        client.load_key(topic, key.clone(), options.clone()).boxed().await
+    } else {
+        client.read_key(topic, key.clone(), options.clone()).boxed().await.map(|page| (page, None))
+    };
     if let Err(ReadError::KeyGone { version }) = page {
         let erased = client.erased_version(topic, key, options).boxed().await?;
         if erased >= version {
             return Err(Problem::erased(erased));
         }
     }
-    let mut page = page?;
+    let (mut page, token) = page?;
     page.records.truncate(limit as usize);
     let (version, more) = (page.version, page.next_after().is_some());
     let records = page.records.into_iter().map(|versioned| versioned.record).collect();
     let mut events = outgoing::events(&session.decode(records).await?);
     (1..).zip(&mut events).for_each(|(number, it)| it.version = Some(after_version + number));
-    Ok((etag(version), Json(KeyPage { events, version, more })))
+    let load_token = token.map(|token| token.to_string());
+    Ok((etag(version), Json(KeyPage { events, version, more, load_token })))
 }
 
 /// List a topic's keys, partition by partition.

@@ -11,7 +11,7 @@ use crate::error::ApiError;
 use crate::names::TopicPartition;
 use crate::{ApiResult, RequestContext, route};
 pub use node_partition::{Backward, KeyList, KeyListCursor, KeyRead, RecordRef};
-use node_partition::{ErasedVersion, KeyListQuery, KeyQuery};
+use node_partition::{ErasedVersion, KeyListQuery, KeyQuery, LoadToken};
 use node_runtime::limits;
 
 /// A request for the records of one key.
@@ -45,13 +45,8 @@ pub async fn read_key(
     memory: &mut Reservation,
 ) -> Result<KeyRead, ApiError> {
     let found = async {
-        ctx.cluster_node()?;
-        let ReadKey { partition, key, after_version, backward, bytes_max, level } = request?;
-        let (source, deadline) = Source::with_key_index(ctx, partition).await?;
-        let bytes_max = ctx.cap_response_bytes(bytes_max).min(limits::FETCH_BYTES_MAX);
-        let may_be_building = source.may_be_building();
-        let query =
-            KeyQuery { key, after_version, backward, bytes_max, level, deadline, may_be_building };
+        let (source, query) = Source::of_key(ctx, request).await?;
+        let level = query.level;
         let found = source.partition.keys().read_key(query, memory).boxed().await;
         let found = found.map_err(|failure| source.map_error(&failure))?;
         source.authorize_and_count(ctx, level, found.record_set.len())?;
@@ -60,15 +55,27 @@ pub async fn read_key(
     counted(ctx, ctx.unless_stopped(found).await)
 }
 
+/// Reads the records of one key for a command. See [`LoadToken`].
+pub async fn load_key(
+    ctx: &RequestContext,
+    request: ApiResult<ReadKey>,
+    memory: &mut Reservation,
+) -> ApiResult<(KeyRead, Option<LoadToken>)> {
+    let found = async {
+        let (source, query) = Source::of_key(ctx, request).await?;
+        let found = source.partition.keys().load_key(query, memory).boxed().await;
+        let (found, token) = found.map_err(|failure| source.map_error(&failure))?;
+        source.authorize_and_count(ctx, Level::Linearizable, found.record_set.len())?;
+        Ok((found, token))
+    };
+    counted(ctx, ctx.unless_stopped(found).await)
+}
+
 /// Returns a key's last erased version if that is above `after_version`, and else 0.
 pub async fn erased_version(ctx: &RequestContext, request: ApiResult<ReadKey>) -> ApiResult<u64> {
     let found = async {
-        ctx.cluster_node()?;
-        let ReadKey { partition, key, after_version, backward, bytes_max, level } = request?;
-        let (source, deadline) = Source::with_key_index(ctx, partition).await?;
-        let may_be_building = source.may_be_building();
-        let query =
-            KeyQuery { key, after_version, backward, bytes_max, level, deadline, may_be_building };
+        let (source, query) = Source::of_key(ctx, request).await?;
+        let KeyQuery { level, deadline, .. } = query;
         let found = source.partition.keys().erased_version(&query).boxed().await;
         let found = found.map_err(|failure| source.map_error(&failure))?;
         source.authorize_and_count(ctx, level, 0)?;
@@ -113,6 +120,20 @@ pub async fn list_keys(
 }
 
 impl Source {
+    async fn of_key(
+        ctx: &RequestContext,
+        request: ApiResult<ReadKey>,
+    ) -> ApiResult<(Self, KeyQuery)> {
+        ctx.cluster_node()?;
+        let ReadKey { partition, key, after_version, backward, bytes_max, level } = request?;
+        let (source, deadline) = Source::with_key_index(ctx, partition).await?;
+        let bytes_max = ctx.cap_response_bytes(bytes_max).min(limits::FETCH_BYTES_MAX);
+        let may_be_building = source.may_be_building();
+        let query =
+            KeyQuery { key, after_version, backward, bytes_max, level, deadline, may_be_building };
+        Ok((source, query))
+    }
+
     /// Opens a partition of a topic with `keys=indexed`, and returns the read's deadline too. The
     /// replica's settings may be stale, so a rejection is confirmed by up-to-date metadata.
     async fn with_key_index(

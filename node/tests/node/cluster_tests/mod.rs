@@ -5,6 +5,7 @@ mod addresses;
 mod classic_groups;
 mod clocks;
 mod cold_disk;
+mod commands;
 mod copies;
 mod damage;
 mod elections;

@@ -41,9 +41,11 @@ fn run_counting_panics(test: impl Future<Output = ()>) {
     builder.build().unwrap().block_on(test);
 }
 
-const METHODS: [&str; 42] = [
+const METHODS: [&str; 44] = [
     "/quipu.v1.Log/Append",
     "/quipu.v1.Log/AppendStream",
+    "/quipu.v1.Commands/AppendAfterLoad",
+    "/quipu.v1.Commands/CommandStream",
     "/quipu.v1.Log/Fetch",
     "/quipu.v1.Log/ReadStream",
     "/quipu.v1.Log/Follow",

@@ -1,0 +1,110 @@
+//! The `Commands` service: loads whose leader is confirmed by the append that follows them.
+
+use futures::stream::BoxStream;
+use quipu_proto::v1::command_stream_request::Call;
+use quipu_proto::v1::command_stream_response::Result as Answered;
+use quipu_proto::v1::commands_server::Commands;
+use quipu_proto::{UNORDERED_BYTES_MAX, v1};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::delivery::{self, Outbox};
+use super::log::begin_stream;
+use super::login::context_of;
+use super::{convert, read_stream, status, with_permit};
+use crate::status::IntoGrpc as _;
+use node_runtime::limits;
+use node_service::access::Meter;
+use node_service::append::{self, PendingAppend};
+use node_service::error::ApiError;
+use node_service::read::{self, Reservation};
+use node_service::{ApiResult, RequestContext};
+
+/// quipu.v1.Commands.
+pub(super) struct CommandsService;
+
+#[tonic::async_trait]
+impl Commands for CommandsService {
+    async fn load(
+        &self,
+        request: Request<v1::ReadKeyRequest>,
+    ) -> Result<Response<v1::LoadResponse>, Status> {
+        let ctx = context_of(&request);
+        let mut memory = ctx.read_memory.reservation(limits::CALL_WITHIN);
+        let loaded = load(&ctx, request.into_inner(), &mut memory).await;
+        delivery::answer(&ctx, loaded, memory)
+    }
+
+    async fn append_after_load(
+        &self,
+        request: Request<v1::AppendAfterLoadRequest>,
+    ) -> Result<Response<v1::AppendResponse>, Status> {
+        let ctx = context_of(&request);
+        let appended = async { appended(&ctx, enqueue(&ctx, request.into_inner()).await?).await };
+        status::answer(appended.await)
+    }
+
+    async fn command_stream(
+        &self,
+        request: Request<Streaming<v1::CommandStreamRequest>>,
+    ) -> Result<Response<BoxStream<'static, Result<v1::CommandStreamResponse, Status>>>, Status>
+    {
+        let (ctx, permit) = begin_stream(&request)?;
+        let outbox = Outbox::new(&ctx);
+        let responses =
+            read_stream::pipelined(request.into_inner(), ctx, |ctx, request| async move {
+                let mut memory = ctx.read_memory.reservation(limits::CALL_WITHIN);
+                let result = answer(&ctx, request.call, &mut memory).await;
+                let refused = |error| Answered::Error(ctx.redirect(error).into_error());
+                let result = Some(result.unwrap_or_else(refused));
+                (v1::CommandStreamResponse { request_id: request.request_id, result }, memory)
+            });
+        Ok(outbox.stream(with_permit(permit, responses)))
+    }
+}
+
+async fn answer(
+    ctx: &RequestContext,
+    call: Option<Call>,
+    memory: &mut Reservation,
+) -> ApiResult<Answered> {
+    // Checked BEFORE any wait, which bounds the memory of a stream's unanswered requests.
+    if matches!(&call, Some(Call::Append(append)) if !append.is_small()) {
+        let limit = UNORDERED_BYTES_MAX;
+        return Err(ApiError::invalid(format!("append: has over {limit} bytes; call it alone")));
+    }
+    ctx.throttle(Meter::Requests, 1).await?;
+    match call {
+        Some(Call::Load(read)) => load(ctx, read, memory).await.map(Answered::Loaded),
+        Some(Call::Append(append)) => {
+            let permit = ctx.calls.take()?;
+            let pending = enqueue(ctx, append).await?;
+            drop(permit);
+            appended(ctx, pending).await.map(Answered::Appended)
+        }
+        None => Err(ApiError::invalid("call: is missing, or of a kind that this node can't read")),
+    }
+}
+
+async fn load(
+    ctx: &RequestContext,
+    request: v1::ReadKeyRequest,
+    memory: &mut Reservation,
+) -> ApiResult<v1::LoadResponse> {
+    let request = v1::ReadKeyRequest { level: v1::ReadLevel::Linearizable.into(), ..request };
+    let (found, token) = read::load_key(ctx, convert::read_key(request), memory).await?;
+    let page = Some(convert::key_read(found, ctx.node_ctx.label.0));
+    let load_token = token.map(|token| token.to_string()).unwrap_or_default();
+    Ok(v1::LoadResponse { page, load_token })
+}
+
+async fn enqueue(
+    ctx: &RequestContext,
+    request: v1::AppendAfterLoadRequest,
+) -> ApiResult<PendingAppend> {
+    let append = request.append.ok_or_else(|| ApiError::invalid("append: is missing"));
+    append::enqueue_after_load(ctx, append.and_then(convert::append), &request.load_token).await
+}
+
+async fn appended(ctx: &RequestContext, pending: PendingAppend) -> ApiResult<v1::AppendResponse> {
+    Ok(convert::appended(pending.answer().await?, ctx.window(Meter::BytesIn)))
+}
