@@ -7,7 +7,7 @@ import multiprocessing
 import threading
 import warnings
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
@@ -453,6 +453,52 @@ def test_a_command_is_stored_whole_or_raises(cluster, connect):
         assert refused.value.may_have_happened == bool(appended)
     assert [it["id"] for it in client.read(topic)] == ["1", "2", "4"]
     assert execute("a", "3", "3", topic=cluster.topic(1)) == 2
+
+
+@pytest.mark.parametrize("decision", ["append", "nothing", "refuse"])
+@pytest.mark.parametrize("is_stale", [False, True])
+def test_a_decision_on_a_stale_load_does_not_count(cluster, decision, is_stale):
+    """The first call of `decide` replaces the topic by one where the key has the same version."""
+    client, seen = quipu.Client(cluster.urls), []
+    topic, other = cluster.topic(1), cluster.topic(1)
+    for name in (topic, other):
+        client.append(name, NewEvent("t", 1), key="k")
+
+    def decide(state):
+        if is_stale and not seen:
+            cluster.quipu("topic", "rm", topic, "--yes")
+            client.append(cluster.topic(1, topic), NewEvent("t", 2), key="k")
+        seen.append(state)
+        if decision == "refuse":
+            raise LookupError
+        return [NewEvent("t", 3)] * (decision == "append")
+
+    with pytest.raises(LookupError) if decision == "refuse" else nullcontext():
+        quipu.Repository(client, topic, 0, lambda _, event: event.data).execute("k", decide)
+
+    seen_by_javascript = javascript(
+        cluster,
+        f"""const [t, decision, seen] = ["{other}", "{decision}", []];
+        const decide = async (state) => {{
+            if ({json.dumps(is_stale)} && seen.length === 0) {{
+                await fetch(`{cluster.urls[0]}/v1/topics/${{t}}`, {{ method: "DELETE" }});
+                await client.createTopic(t, {{ partitions: 1 }});
+                await client.append(t, {{ type: "t", data: 2 }}, {{ key: "k" }});
+            }}
+            seen.push(state);
+            if (decision === "refuse") throw new RangeError();
+            return decision === "append" ? [{{ type: "t", data: 3 }}] : [];
+        }};
+        await new quipu.Repository(client, t, () => 0, (_, event) => event.data)
+            .execute("k", decide)
+            .catch((error) => seen.push(error.name));
+        console.log(JSON.stringify(seen));""",
+    )
+    assert seen == ([1, 2] if is_stale else [1])
+    assert seen_by_javascript == seen + ["RangeError"] * (decision == "refuse")
+    for name in (topic, other):
+        stored = [event.data for event in client.load(name, "k").events]
+        assert stored == seen[-1:] + [3] * (decision == "append")
 
 
 def test_an_existing_topic_with_other_settings_is_named(cluster, connect):

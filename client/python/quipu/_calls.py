@@ -108,8 +108,21 @@ def append(
 
     Raises `ConflictError` unless their key has `expected_version`, which is 0 for a new key.
     """
+    return append_after_load(self, topic, events, key, expected_version, None)
+
+
+def append_after_load(
+    self: Session,
+    topic: str,
+    events: Events,
+    key: Key | None,
+    expected_version: int | None,
+    token: str | None,
+) -> Steps[Appended]:
+    """With the token of `load_unconfirmed`, a success also proves that the load was current."""
     body = _cloud_events(events)
     path, query = _resource(topic, key)
+    query |= {"load_token": token}
     with self._idempotency() as headers:
         headers["Content-Type"] = "application/cloudevents-batch+json"
         if expected_version is not None:
@@ -181,13 +194,27 @@ def load(self: Session, topic: str, key: Key, *, after: int = 0) -> Steps[KeyEve
 
     Without `after`, an erased key has the events that follow its erasure.
     """
+    loaded, _ = yield from _load(self, topic, key, after, {})
+    return loaded
+
+
+def load_unconfirmed(self: Session, topic: str, key: Key) -> Steps[tuple[KeyEvents, str | None]]:
+    """Like `load`, but faster. With a token, the events may be stale."""
+    return _load(self, topic, key, 0, {"Prefer": "load-token"})
+
+
+def _load(
+    self: Session, topic: str, key: Key, after: int, first_headers: dict[str, str]
+) -> Steps[tuple[KeyEvents, str | None]]:
     path, query = _resource(topic, key)
     events: list[Event] = []
-    start = after
+    start, token = after, None
     while True:
+        # An append confirms only one page.
+        headers, first_headers = first_headers, {}
         try:
             answer = yield from self._call(
-                "GET", f"{path}/events", query | {"after": start + len(events)}
+                "GET", f"{path}/events", query | {"after": start + len(events)}, headers=headers
             )
         except QuipuError as error:
             if after or not error.problem.get("erased"):
@@ -195,8 +222,9 @@ def load(self: Session, topic: str, key: Key, *, after: int = 0) -> Steps[KeyEve
             events, start = [], error.problem["version"]
             continue
         events += map(event_of, answer["events"])
+        token = answer.get("load_token", token)
         if not answer["more"]:
-            return KeyEvents(events, answer["version"])
+            return KeyEvents(events, answer["version"]), token
 
 
 def state(

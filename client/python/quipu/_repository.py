@@ -7,10 +7,10 @@ from copy import deepcopy
 from typing import Any, Generic, TypeVar
 
 from ._callbacks import refuse_unrun
-from ._calls import Key, append, describe_topic, load
+from ._calls import Key, append_after_load, describe_topic, load, load_unconfirmed
 from ._errors import ConflictError, DuplicateIdError, QuipuError
 from ._session import Session, Steps, backoff
-from ._types import Event, NewEvent, Placed, State, cloud_event_of
+from ._types import Event, KeyEvents, NewEvent, Placed, State, cloud_event_of
 
 C = TypeVar("C", bound=Session)
 S = TypeVar("S")
@@ -33,7 +33,9 @@ class Aggregates(Generic[C, S]):
             if not error.problem.get("erased"):
                 raise
             return (yield from self._load(key))
-        state = known.state
+        return self._fold(known.state, later)
+
+    def _fold(self, state: S, later: KeyEvents) -> State[S]:
         for event in later.events:
             state = self._evolve(state, event)
             refuse_unrun("evolve", state)
@@ -41,24 +43,55 @@ class Aggregates(Generic[C, S]):
 
     def _execute(self, key: Key, decide: Decide[S]) -> Steps[int]:
         deadline = time.monotonic() + self._client._timeout
+        if (version := (yield from self._execute_unconfirmed(key, decide))) is not None:
+            return version
         pauses, loaded = backoff(0.2), None
         while True:
+            yield next(pauses)
             loaded = yield from self._load(key, loaded)
-            version = loaded.version
             events = [cloud_event_of(event) for event in decide(loaded.state)]
             if not events:
-                return version
-            yield from self._refuse_an_id_twice(events)
+                return loaded.version
             try:
-                appended = yield from append(
-                    self._client, self._topic, events, key=key, expected_version=version
-                )
-                yield from self._check_stored(key, appended.events)
-                return appended.version or version
+                return (yield from self._append(key, events, loaded.version, None))
             except ConflictError:
                 if time.monotonic() >= deadline:
                     raise
-            yield next(pauses)
+
+    def _execute_unconfirmed(self, key: Key, decide: Decide[S]) -> Steps[int | None]:
+        """Decides on a load that may be stale. Returns `None` if the decision does not count."""
+        stored, token = yield from load_unconfirmed(self._client, self._topic, key)
+
+        def is_current() -> Steps[bool]:
+            return token is None or stored == (yield from load(self._client, self._topic, key))
+
+        try:
+            state = self._fold(deepcopy(self._initial), stored).state
+            events = [cloud_event_of(event) for event in decide(state)]
+        except Exception:
+            if (yield from is_current()):
+                raise
+            return None
+        if not events:
+            return stored.version if (yield from is_current()) else None
+        try:
+            return (yield from self._append(key, events, stored.version, token))
+        except QuipuError as error:
+            # A node of release 0.4 refuses the token.
+            is_refused = error.code == "INVALID_ARGUMENT" and not error.may_have_happened
+            if isinstance(error, ConflictError) or (token and is_refused):
+                return None
+            raise
+
+    def _append(
+        self, key: Key, events: list[dict[str, Any]], version: int, token: str | None
+    ) -> Steps[int]:
+        yield from self._refuse_an_id_twice(events)
+        appended = yield from append_after_load(
+            self._client, self._topic, events, key, version, token
+        )
+        yield from self._check_stored(key, appended.events)
+        return appended.version or version
 
     def _refuse_an_id_twice(self, events: list[dict[str, Any]]) -> Steps[None]:
         counts = Counter((it.get("source"), it["id"]) for it in events if "id" in it)

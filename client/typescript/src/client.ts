@@ -103,8 +103,18 @@ export class Client {
     options: AppendOptions = {},
   ): Promise<Appended> {
     checkOptions("append", options, "key expectedVersion");
-    const { key: eventKey, expectedVersion } = options;
-    const [path, query] = resource(topic, eventKey);
+    return this.appendAfterLoad(topic, events, options);
+  }
+
+  /** @internal With the token of `loadUnconfirmed`, a success proves that the load was current. */
+  async appendAfterLoad(
+    topic: string,
+    events: NewEvent | CloudEvent | (NewEvent | CloudEvent)[],
+    { key: eventKey, expectedVersion }: AppendOptions,
+    token?: string,
+  ): Promise<Appended> {
+    const [path, keyQuery] = resource(topic, eventKey);
+    const query = { ...keyQuery, load_token: token };
     const body = stringifyJson([events].flat().map(cloudEventOf));
     const headers = {
       "content-type": "application/cloudevents-batch+json",
@@ -191,16 +201,29 @@ export class Client {
     options: { after?: number } = {},
   ): Promise<{ events: Event<Data>[]; version: number }> {
     checkOptions("load", options, "after");
-    const { after = 0 } = options;
+    const { events, version } = await this.#load<Data>(topic, key, options.after ?? 0, {});
+    return { events, version };
+  }
+
+  /** @internal Like `load`, but faster. With a token, the events may be stale. */
+  loadUnconfirmed<Data>(topic: string, key: Key) {
+    return this.#load<Data>(topic, key, 0, { prefer: "load-token" });
+  }
+
+  async #load<Data>(topic: string, key: Key, after: number, headers: Record<string, string>) {
     const [path, query] = keyResource(topic, key);
     let [events, start] = [[] as Event<Data>[], after];
+    let token: string | undefined;
     for (;;) {
-      const call = { query: { ...query, after: start + events.length } };
+      const call = { query: { ...query, after: start + events.length }, headers };
+      // An append confirms only one page.
+      headers = {};
       try {
-        type Page = With<{ version: number; more: boolean }>;
+        type Page = With<{ version: number; more: boolean; load_token?: string }>;
         const page = await this.#transport.call<Page>("GET", `${path}/events`, call);
         events.push(...page.events.map(eventOf<Data>));
-        if (!page.more) return { events, version: page.version };
+        token ??= page.load_token;
+        if (!page.more) return { events, version: page.version, token };
       } catch (error) {
         // Without `after`, an erased key has the events that follow its erasure.
         const erased = erasedVersion(error);

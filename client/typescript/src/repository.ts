@@ -1,10 +1,12 @@
 // Loads an aggregate, decides, and appends if it is unchanged.
 
 import type { Client, Key } from "./client.js";
-import { ConflictError, DuplicateIdError, erasedVersion } from "./errors.js";
+import { ConflictError, DuplicateIdError, QuipuError, erasedVersion } from "./errors.js";
 import { type Appended, type CloudEvent, cloudEventOf } from "./events.js";
 import type { Event, NewEvent, State } from "./events.js";
 import { backOff } from "./transport.js";
+
+type Decide<S, Data> = (state: S) => NewEvent<Data>[] | Promise<NewEvent<Data>[]>;
 
 /** The aggregates of a topic with `keys=indexed`. */
 export class Repository<S, Data = unknown> {
@@ -24,21 +26,17 @@ export class Repository<S, Data = unknown> {
    * Appends what `decide` returns for the current state, and returns the new version. After a
    * conflict `decide` is called again, so it must not change the state.
    */
-  async execute(
-    key: Key,
-    decide: (state: S) => NewEvent<Data>[] | Promise<NewEvent<Data>[]>,
-  ): Promise<number> {
+  async execute(key: Key, decide: Decide<S, Data>): Promise<number> {
     const deadline = performance.now() + this.client.timeoutMs;
+    const version = await this.executeUnconfirmed(key, decide);
+    if (version !== undefined) return version;
+    await backOff(0, 200);
     let loaded = await this.load(key);
-    for (let attempt = 0; ; attempt++) {
+    for (let attempt = 1; ; attempt++) {
       const events = [await decide(loaded.state)].flat().map(cloudEventOf);
       if (events.length === 0) return loaded.version;
-      await this.refuseAnIdTwice(events);
       try {
-        const options = { key, expectedVersion: loaded.version };
-        const appended = await this.client.append(this.topic, events, options);
-        await this.checkStored(key, appended.events);
-        return appended.version ?? loaded.version;
+        return await this.append(key, events, loaded.version);
       } catch (error) {
         if (!(error instanceof ConflictError) || performance.now() >= deadline) throw error;
       }
@@ -50,16 +48,51 @@ export class Repository<S, Data = unknown> {
     }
   }
 
+  /** Decides on a load that may be stale. Returns nothing if the decision does not count. */
+  private async executeUnconfirmed(key: Key, decide: Decide<S, Data>) {
+    const { token, ...stored } = await this.client.loadUnconfirmed<Data>(this.topic, key);
+    const isCurrent = async () =>
+      token === undefined || textOf(stored) === textOf(await this.client.load(this.topic, key));
+    let events: CloudEvent[];
+    try {
+      events = [await decide(this.fold(this.initial(), stored.events))].flat().map(cloudEventOf);
+    } catch (error) {
+      if (await isCurrent()) throw error;
+      return undefined;
+    }
+    if (events.length === 0) return (await isCurrent()) ? stored.version : undefined;
+    try {
+      return await this.append(key, events, stored.version, token);
+    } catch (error) {
+      // A node of release 0.4 refuses the token.
+      const isRefused =
+        error instanceof QuipuError && error.code === "INVALID_ARGUMENT" && !error.mayHaveHappened;
+      if (error instanceof ConflictError || (token && isRefused)) return undefined;
+      throw error;
+    }
+  }
+
+  private async append(key: Key, events: CloudEvent[], expectedVersion: number, token?: string) {
+    await this.refuseAnIdTwice(events);
+    const options = { key, expectedVersion };
+    const appended = await this.client.appendAfterLoad(this.topic, events, options, token);
+    await this.checkStored(key, appended.events);
+    return appended.version ?? expectedVersion;
+  }
+
   private async advance(key: Key, known: State<S>): Promise<State<S>> {
     const { events, version } = await this.client.load<Data>(this.topic, key, {
       after: known.version,
     });
-    let { state } = known;
+    return { state: this.fold(known.state, events), version };
+  }
+
+  private fold(state: S, events: Event<Data>[]): S {
     for (const event of events) {
       state = this.evolve(state, event);
       if (state instanceof Promise) throw new TypeError("evolve returned a promise, not a state");
     }
-    return { state, version };
+    return state;
   }
 
   private async refuseAnIdTwice(events: CloudEvent[]): Promise<void> {
@@ -83,6 +116,13 @@ export class Repository<S, Data = unknown> {
     }
     throw only(placed.length - duplicates.length, placed.length, duplicates[0].id);
   }
+}
+
+/** For comparing two loads. */
+function textOf({ events, version }: { events: Event[]; version: number }): string {
+  return JSON.stringify([version, events], (_, value: unknown) =>
+    typeof value === "bigint" ? `${value}n` : value,
+  );
 }
 
 function only(appended: number, count: number, id: unknown): DuplicateIdError {
