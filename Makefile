@@ -113,7 +113,7 @@ bench-http: build ## the HTTP API beside gRPC, about two minutes
 
 # The peers' software comes by the package managers that are there, into the user's cache directory.
 # With BINARIES=FOLDER it measures that quipu and quipud, and builds nothing.
-bench-peers: $(if $(BINARIES),,dist) ## the same load on Quipu, NATS and Kafka, over an hour
+bench-peers: $(if $(BINARIES),,dist) ## Quipu beside PostgreSQL, NATS and Kafka, over an hour
 	python3 scripts/peers $(if $(BINARIES),--quipu $(BINARIES)/quipu) $(ARGS)
 
 # With BINARIES=FOLDER it measures that quipud, and builds nothing.

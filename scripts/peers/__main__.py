@@ -25,9 +25,11 @@ from typing import Callable
 # BEFORE the imports below: they would leave compiled files in the source.
 sys.dont_write_bytecode = True
 
+import disk_probe
 import report
 from kafka import Kafka
 from nats import Nats
+from postgres import Postgres
 from processes import Failed, run
 from quipu import Quipu
 from quipu_for_kafka import QuipuForKafka
@@ -41,6 +43,8 @@ DISK_REST_SECONDS = 1
 # By name; each is made of the path of the program `quipu`.
 PEERS = {
     QuipuForKafka.name: QuipuForKafka,
+    "PostgreSQL, 2 copies": lambda _quipu: Postgres(copies=2),
+    "PostgreSQL, 3 copies": lambda _quipu: Postgres(copies=3),
     "NATS JetStream": lambda _quipu: Nats(),
     "Kafka, synced": lambda _quipu: Kafka(synced=True),
     "Kafka, not synced": lambda _quipu: Kafka(synced=False),
@@ -166,7 +170,12 @@ def measure_one(system: object, workload: Workload, times: Times, below: Path | 
     os.sync()
     time.sleep(DISK_REST_SECONDS)
     with tempfile.TemporaryDirectory(prefix="quipu-peers-", dir=below) as folder:
-        return system.run(workload, times, Path(folder).resolve())
+        path = Path(folder).resolve()
+        if workload.kind not in ("mixed", "targeted"):
+            return system.run(workload, times, path)
+        with disk_probe.probing(path) as took_ms:
+            figures = system.run(workload, times, path)
+        return {**figures, **disk_probe.figures(took_ms)}
 
 
 def describe(arguments: argparse.Namespace) -> str:

@@ -70,7 +70,7 @@ class Brokers:
 
     # Its producer has five requests in flight, so without batches it measures only their latency.
     # The fixed rate shows that, and each workload costs the start of four JVMs.
-    leaves_out = ("single", "latency")
+    leaves_out = ("single", "latency", "commands", "http")
 
     def __init__(self):
         java = need("java")

@@ -13,7 +13,7 @@ from pathlib import Path
 from processes import SERVERS, Failed, Servers, free_ports, last_lines, run, running
 from software import installed, need
 from workload import PRODUCERS, REPLICAS, SMALL_BYTES, SMALL_PACE, Figures, Times, Workload
-from workload import measure_appends, measure_mixed, measure_reads, percentiles
+from workload import SINGLE_IN_FLIGHT, measure_appends, measure_mixed, measure_reads, percentiles
 
 SERVER_VERSION = "2.15.1"
 TOOL_VERSION = "0.5.0"
@@ -48,7 +48,7 @@ cluster {{
 
 class Nats:
     name = "NATS JetStream"
-    leaves_out = ("targeted",)
+    leaves_out = ("targeted", "commands", "http")
     about = (
         f"version {SERVER_VERSION}, one stream on file storage with {REPLICAS} replicas, "
         "`sync_interval: always`. "
@@ -88,6 +88,8 @@ class Nats:
                 run(tool.publish("async", PRODUCERS, times.records))
                 return measure_reads(servers, lambda: tool.read(times.records), times)
             load = tool.publish("async", PRODUCERS, times.records_max())
+            if workload.kind == "single":
+                load += ["--batch", SINGLE_IN_FLIGHT]
             with running(load, folder / "load.log"):
                 if workload.kind == "mixed":
                     return measure_mixed(appends, lambda: paced(SMALL_BYTES, SMALL_PACE))

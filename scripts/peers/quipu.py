@@ -6,10 +6,19 @@ import json
 from pathlib import Path
 
 from processes import run
-from workload import PRODUCERS, REPLICAS, SMALL_PACE, TARGET_MS, Figures, Times, Workload
+from workload import (
+    AGGREGATES,
+    PRODUCERS,
+    REPLICAS,
+    SINGLE_IN_FLIGHT,
+    SMALL_PACE,
+    TARGET_MS,
+    Figures,
+    Times,
+    Workload,
+)
 
-# The deepest pipeline that a producer may have.
-SINGLE = ["--batch-records", 1, "--linger-ms", 0, "--in-flight", 32]
+SINGLE = ["--batch-records", 1, "--linger-ms", 0, "--in-flight", SINGLE_IN_FLIGHT]
 
 
 class Quipu:
@@ -27,6 +36,8 @@ class Quipu:
     def run(self, workload: Workload, times: Times, folder: Path) -> Figures:
         if workload.kind in ("mixed", "targeted"):
             return self._mixed(workload, times, folder)
+        if workload.kind in ("commands", "http"):
+            return self._commands(workload, times, folder)
         paced = ["append", "--rate", workload.rate, "--linger-ms", 0]
         if workload.partitions > 1:
             # One producer, as the peers have, with the buffer of Kafka's.
@@ -42,6 +53,11 @@ class Quipu:
         }[workload.kind]
         return self._figures([*command, "--record-bytes", workload.record_bytes], times, folder)
 
+    def _commands(self, workload: Workload, times: Times, folder: Path) -> Figures:
+        command = ["aggregates", "--aggregates", AGGREGATES, "--clients", workload.clients]
+        command += ["--seconds", times.seconds, *["--http"] * (workload.kind == "http")]
+        return {"commands_per_s": self._report(command, folder)["records_per_s"]}
+
     def _mixed(self, workload: Workload, times: Times, folder: Path) -> Figures:
         command = ["mixed", "--beside", "producer", "--producers", PRODUCERS, "--rate", SMALL_PACE]
         if workload.kind == "targeted":
@@ -55,7 +71,9 @@ class Quipu:
         }
 
     def _figures(self, command: list, times: Times, folder: Path) -> Figures:
-        span = ["--warmup", times.warmup, "--seconds", times.seconds]
+        return self._report([*command, "--warmup", times.warmup, "--seconds", times.seconds], folder)
+
+    def _report(self, command: list, folder: Path) -> Figures:
         flags = ["--below", folder, "--output", "json"]
-        report = json.loads(run([*self._bench, *command, *span, *flags]))
+        report = json.loads(run([*self._bench, *command, *flags]))
         return {key: spread and spread["median"] for key, spread in report["figures"].items()}

@@ -12,8 +12,10 @@ BEGIN = "<!-- written by make bench-peers: begin -->"
 END = "<!-- written by make bench-peers: end -->"
 
 COSTS = ["server_cpu_s_per_million", "rss_bytes_max"]
-MIXED = ["p50_ms", "p99_ms", "bulk_records_per_s", "bulk_ratio"]
+MIXED = ["p50_ms", "p99_ms", "bulk_records_per_s", "bulk_ratio", "disk_p99_ms", "disk_max_ms"]
 ROWS = {
+    "commands": ["commands_per_s"],
+    "http": ["commands_per_s"],
     "append": ["records_per_s", *COSTS, "disk_bytes_per_byte_and_replica"],
     "single": ["records_per_s", *COSTS, "disk_bytes_per_byte_and_replica"],
     "paced": ["p50_ms", "p99_ms", "p999_ms"],
@@ -23,6 +25,7 @@ ROWS = {
     "targeted": MIXED,
 }
 LABELS = {
+    "commands_per_s": "commands/s",
     "records_per_s": "records/s",
     "server_cpu_s_per_million": "CPU-s per million records",
     "rss_bytes_max": "memory, largest server, MB",
@@ -32,13 +35,17 @@ LABELS = {
     "p999_ms": "p99.9, ms",
     "bulk_records_per_s": "bulk producers, records/s",
     "bulk_ratio": "the same, over their rate alone",
+    "disk_p99_ms": "a sync beside the servers: p99, ms",
+    "disk_max_ms": "the longest such sync, ms",
 }
 
 UNFAIR = [
     "NATS has no batches: in the first two workloads it appends single records, and the others "
     "append hundreds at once.",
-    "Unbatched, a producer has up to 500 records in flight with NATS, 32 with Quipu. Kafka's has "
-    "only 5, and is left out.",
+    "A command loads about ten events of one of 20,000 aggregates, and appends one. Quipu's gRPC "
+    "clients share one connection; by HTTP and with PostgreSQL each has its own.",
+    "Unbatched, a producer has up to 32 records in flight with NATS and Quipu. Kafka's has only 5, "
+    "and is left out.",
     "NATS has no partitions: it gets as many streams.",
     "The mixed load is 500 records of 100 B a second beside the first workload on another topic. "
     "That runs alone first, so a JVM that is still warming up gets too high a ratio.",

@@ -17,6 +17,12 @@ from processes import Failed, Servers
 PRODUCERS = 16
 REPLICAS = 3
 
+# Unbatched records that each producer has in flight: the deepest pipeline of Quipu's.
+SINGLE_IN_FLIGHT = 32
+
+# Aggregates that commands load, each of about ten events.
+AGGREGATES = 20_000
+
 # Records a second of a load that keeps to a schedule.
 PACE = 2_000
 
@@ -33,9 +39,10 @@ RECORDS_PER_S_MAX = 10_000_000
 class Workload:
     """The kind is `append` (batches as the client forms them), `single` (each record its own
     append), `paced` (each its own append, by a schedule), `latency` (one record in flight),
-    `read` (one reader, from the start), `mixed` (`paced` on one topic beside `append` on another)
-    or `targeted` (`mixed` with Quipu's `latency.p99`). `spans` is how many times as long as the
-    others it is measured. `paced` sends each record to the next of its partitions."""
+    `read` (one reader, from the start), `mixed` (`paced` on one topic beside `append` on another),
+    `targeted` (`mixed` with Quipu's `latency.p99`), `commands` (`clients` load an aggregate and
+    append one event) or `http` (`commands` by the HTTP API). `spans` is how many times as long as
+    the others it is measured. `paced` sends each record to the next of its partitions."""
 
     name: str
     kind: str
@@ -43,9 +50,13 @@ class Workload:
     spans: int = 1
     rate: int = PACE
     partitions: int = 1
+    clients: int = PRODUCERS
 
 
 WORKLOADS = [
+    Workload("commands, 16 clients", "commands", 100),
+    Workload("commands, 256 clients", "commands", 100, clients=256),
+    Workload("commands by HTTP, 16 clients", "http", 100),
     Workload("1 KiB, 16 producers", "append", 1024),
     Workload("100 B, 16 producers", "append", 100),
     Workload("1 KiB, 16 producers, unbatched", "single", 1024),

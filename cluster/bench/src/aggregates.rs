@@ -3,16 +3,18 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
-use futures::future::try_join_all;
+use anyhow::{Context as _, ensure};
+use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
 use quipu_client::{AppendOptions, AppendRecord, Client, KeyVersion, NewTopic, ReadKeyOptions};
 use quipu_command::args::GlobalArgs;
 use quipu_command::failure::usage;
 use quipu_command::latency::Latencies;
+use quipu_command::local::layout::LocalNode;
 use serde_json::json;
 use tokio::time::Instant;
 
+use super::aggregates_http::HttpClient;
 use super::report::{Report, Run};
 use super::sample::Sample;
 use super::target::Target;
@@ -38,8 +40,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &AggregatesBenchArgs) -> anyh
         }
         runs.push(Box::pin(measure(&target, args)).await?);
     }
-    let settings =
-        json!({ "aggregates": args.aggregates, "events": EVENTS, "clients": args.clients });
+    let settings = json!({ "aggregates": args.aggregates, "events": EVENTS, "clients": args.clients, "http": args.http });
     Report { bench: "aggregates", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 
@@ -60,30 +61,45 @@ async fn measure(target: &Target, args: &AggregatesBenchArgs) -> anyhow::Result<
     let end = begun + Duration::from_secs(args.seconds);
     let clients = (0..args.clients).map(async |number| {
         let mut rng = fastrand::Rng::with_seed(number);
+        let mut http = None;
+        if args.http {
+            let node = target.nodes().iter().cycle().nth(usize::try_from(number)?);
+            let address = node.and_then(LocalNode::api_address).context("no node serves HTTP")?;
+            http = Some(HttpClient::connect(address).await?);
+        }
         let mut took = Vec::new();
         while took.is_empty() || Instant::now() < end {
             // Each client has aggregates of its own, so no append conflicts.
             let key = name(rng.u64(..args.aggregates / args.clients) * args.clients + number);
-            took.push(load_and_append(client, key).await?);
+            let begun = Instant::now();
+            let event_count = match &mut http {
+                Some(http) => http.load_and_append(TOPIC, &key, VALUE).await?,
+                None => load_and_append(client, &key).await?,
+            };
+            ensure!(u64::try_from(event_count)? >= EVENTS, "{key} lacks events");
+            took.push(begun.elapsed());
         }
         anyhow::Ok(took)
     });
     let mut latencies = Latencies::default();
-    try_join_all(clients).await?.into_iter().flatten().for_each(|took| latencies.record(took));
+    let took: Vec<_> = FuturesUnordered::from_iter(clients).try_collect().await?;
+    took.into_iter().flatten().for_each(|took| latencies.record(took));
     let mut run = Run::default();
     run.set_operations(&latencies, begun.elapsed(), &Sample::take(target).await?.since(&before));
     Ok(run)
 }
 
-async fn load_and_append(client: &Client, key: String) -> anyhow::Result<Duration> {
-    let begun = Instant::now();
-    let loaded = client.read_whole_key(TOPIC, key.clone(), ReadKeyOptions::default()).await?;
-    ensure!(u64::try_from(loaded.records.len())? >= EVENTS, "{key} lacks events");
-    let records = vec![event(&key)];
-    let expect_versions = vec![KeyVersion::new(key, loaded.version)];
+/// Makes the calls of `Repository::execute`. Returns the number of events that were loaded.
+async fn load_and_append(client: &Client, key: &str) -> anyhow::Result<usize> {
+    let (page, token) = client.load_key(TOPIC, key.to_owned(), ReadKeyOptions::default()).await?;
+    if let Some(after_version) = page.next_after() {
+        let rest = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
+        Box::pin(client.read_whole_key(TOPIC, key.to_owned(), rest)).await?;
+    }
+    let expect_versions = vec![KeyVersion::new(key.to_owned(), page.version)];
     let options = AppendOptions { expect_versions, ..AppendOptions::default() };
-    client.append(TOPIC, 0, records, options).await?;
-    Ok(begun.elapsed())
+    client.append_after_load(TOPIC, 0, vec![event(key)], options, token).await?;
+    Ok(page.records.len())
 }
 
 fn name(aggregate: u64) -> String {

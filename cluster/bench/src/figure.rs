@@ -39,6 +39,8 @@ figures! {
     DISK_BYTES_PER_BYTE_AND_REPLICA "disk_bytes_per_byte_and_replica" "the same for each replica"
     SYNCS_PER_S "syncs_per_s" "syncs/s, all nodes"
     SLEEPS_PER_OPERATION "sleeps_per_operation" "thread sleeps for each operation, all nodes"
+    REQUESTS_PER_OPERATION "peer_requests_per_operation" "Raft requests for each operation"
+    POLLS_PER_OPERATION "task_polls_per_operation" "polls of Raft's tasks for each operation"
     ROUNDS "rounds" "faults"
     FAILOVERS "failovers" "partitions that lost their leader, all faults"
     ELECTIONS_LOST "elections_lost" "partitions not back in time"

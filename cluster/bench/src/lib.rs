@@ -11,6 +11,7 @@
 //! - `figure`, `report`, `plot`: output.
 
 mod aggregates;
+mod aggregates_http;
 mod append;
 mod args;
 mod calibration;

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use bytes::Bytes;
+use futures::TryStreamExt as _;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use quipu_client::{
     Client, Consumer, ConsumerConfig, FetchOptions, Position, ProducerConfig, ReadLevel, StartAt,
@@ -78,6 +80,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &ReadBenchArgs) -> anyhow::Re
             LevelArg::Bounded(ms) => format!("bounded:{ms}"),
         },
         "readers": args.readers,
+        "in_flight": args.in_flight,
         "records": args.records,
         "rate": args.rate,
         "fetch_bytes": args.fetch_bytes,
@@ -224,9 +227,11 @@ impl ReadRun<'_> {
             let topic = self.topic.name.clone();
             let found = client.list_offsets(&topic, partition, Position::Latest).await?;
             let poller = EndPoller { client, topic, partition, level: self.level() };
-            let meter = Arc::clone(&meter);
+            let (meter, in_flight) = (Arc::clone(&meter), self.args.in_flight);
             readers.spawn(async move {
-                let polled = poller.poll_repeatedly(found.high_watermark, &meter).await;
+                let polls =
+                    (0..in_flight).map(|_| poller.poll_repeatedly(found.high_watermark, &meter));
+                let polled = FuturesUnordered::from_iter(polls).try_collect().await;
                 polled.with_context(|| format!("reader {reader}"))
             });
         }

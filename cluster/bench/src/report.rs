@@ -129,6 +129,12 @@ impl Run {
         self.set_latencies(latencies);
         self.set_cost(cost, per_s);
         self.set(figure::SLEEPS_PER_OPERATION, cost.sum(|node| Some(node.sleeps_per_s / per_s)));
+        let requests = cost.sum(|node| Some(node.peer_requests_per_s? / per_s));
+        self.set(figure::REQUESTS_PER_OPERATION, requests);
+        self.set(
+            figure::POLLS_PER_OPERATION,
+            cost.sum(|node| Some(node.task_polls_per_s? / per_s)),
+        );
     }
 
     /// Sets write amplification: bytes written to disk per byte of values.
@@ -380,6 +386,8 @@ mod tests {
             written_bytes_per_s: 3_000.0,
             syncs_per_s: None,
             sleeps_per_s: 0.0,
+            peer_requests_per_s: None,
+            task_polls_per_s: None,
         };
         let cost = Cost { nodes: vec![node.clone(), node], client_cpu_per_s: 0.25 };
         let mut run = Run::default();

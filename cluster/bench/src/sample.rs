@@ -15,6 +15,11 @@ use super::target::Target;
 /// The node's counter of synced log writes.
 const SYNCS: &str = "quipu_log_writer_syncs_total";
 
+/// Its counters of Raft requests to other nodes, and of polls of its groups' tasks.
+const REQUESTS: [&str; 2] =
+    ["quipu_peer_appends_sent_total", "quipu_peer_other_requests_sent_total"];
+const POLLS: &str = "quipu_raft_task_polls_total";
+
 /// The usage counters of all processes at one moment.
 #[derive(Debug)]
 pub(super) struct Sample {
@@ -29,7 +34,15 @@ struct NodeSample {
     at: Instant,
     usage: Usage,
     sleeps: u64,
+    counters: Counters,
+}
+
+/// What a node's metrics count; `None` if the node lacks that metric.
+#[derive(Debug, Clone, Copy, Default)]
+struct Counters {
     syncs: Option<f64>,
+    requests: Option<f64>,
+    polls: Option<f64>,
 }
 
 /// What one node used between two samples.
@@ -46,6 +59,10 @@ pub(super) struct NodeCost {
     pub(super) syncs_per_s: Option<f64>,
     /// Voluntary context switches in a second. Too low if a thread has ended between the samples.
     pub(super) sleeps_per_s: f64,
+    /// Raft requests to other nodes in a second.
+    pub(super) peer_requests_per_s: Option<f64>,
+    /// Polls of the tasks of Raft groups in a second.
+    pub(super) task_polls_per_s: Option<f64>,
 }
 
 /// What all nodes and the load used between two samples.
@@ -61,18 +78,20 @@ impl Sample {
     /// Samples every process now.
     ///
     /// # Errors
-    /// If a node's process has exited. A failed metrics scrape is no error; it only omits the sync
-    /// rate.
+    /// If a node's process has exited. A failed metrics scrape is no error; it only omits the rates
+    /// that come from metrics.
     pub(super) async fn take(target: &Target) -> anyhow::Result<Sample> {
         let mut nodes = Vec::new();
         for node in target.nodes() {
             let Some(process) = &node.process else { continue };
             let metrics =
                 http::metrics_with(&node.http_address(), target.authority().as_ref()).await;
-            let syncs = metrics.and_then(|metrics| metrics.get(SYNCS)).ok();
-            nodes.push(NodeSample::of(node.node_id, process.pid, syncs)?);
+            let count = |name| metrics.as_ref().ok()?.get(name).ok();
+            let requests = REQUESTS.into_iter().map(count).sum();
+            let counters = Counters { syncs: count(SYNCS), requests, polls: count(POLLS) };
+            nodes.push(NodeSample::of(node.node_id, process.pid, counters)?);
         }
-        Ok(Sample { nodes, client: NodeSample::of(0, std::process::id(), None)? })
+        Ok(Sample { nodes, client: NodeSample::of(0, std::process::id(), Counters::default())? })
     }
 
     /// The most resident memory that any node has had since its start.
@@ -94,8 +113,14 @@ impl Sample {
 }
 
 impl NodeSample {
-    fn of(node: u64, pid: u32, syncs: Option<f64>) -> anyhow::Result<NodeSample> {
-        Ok(NodeSample { node, at: Instant::now(), usage: usage(pid)?, sleeps: sleeps(pid)?, syncs })
+    fn of(node: u64, pid: u32, counters: Counters) -> anyhow::Result<NodeSample> {
+        Ok(NodeSample {
+            node,
+            at: Instant::now(),
+            usage: usage(pid)?,
+            sleeps: sleeps(pid)?,
+            counters,
+        })
     }
 
     fn since(&self, earlier: &NodeSample) -> NodeCost {
@@ -103,14 +128,18 @@ impl NodeSample {
         let seconds = seconds.as_secs_f64();
         let cpu = self.usage.cpu.saturating_sub(earlier.usage.cpu);
         let written = self.usage.written_bytes.saturating_sub(earlier.usage.written_bytes);
-        let syncs = self.syncs.zip(earlier.syncs).map(|(after, before)| after - before);
+        let per_s = |of: fn(&Counters) -> Option<f64>| {
+            Some((of(&self.counters)? - of(&earlier.counters)?) / seconds)
+        };
         NodeCost {
             node: self.node,
             cpu_per_s: cpu.as_secs_f64() / seconds,
             rss_bytes: self.usage.resident_bytes,
             written_bytes_per_s: written as f64 / seconds,
-            syncs_per_s: syncs.map(|syncs| syncs / seconds),
+            syncs_per_s: per_s(|counters| counters.syncs),
             sleeps_per_s: self.sleeps.saturating_sub(earlier.sleeps) as f64 / seconds,
+            peer_requests_per_s: per_s(|counters| counters.requests),
+            task_polls_per_s: per_s(|counters| counters.polls),
         }
     }
 }
@@ -153,9 +182,11 @@ mod tests {
             resident_bytes_max: 7,
             written_bytes,
         };
-        let sample = |usage, sleeps, syncs| Sample {
-            nodes: vec![NodeSample { node: 2, at: Instant::now(), usage, sleeps, syncs }],
-            client: NodeSample { node: 0, at: Instant::now(), usage, sleeps, syncs: None },
+        let sample = |usage, sleeps, syncs| {
+            let counters =
+                Counters { syncs, requests: syncs.map(|syncs| 2.0 * syncs), polls: None };
+            let node = NodeSample { node: 2, at: Instant::now(), usage, sleeps, counters };
+            Sample { nodes: vec![node], client: NodeSample { node: 0, ..node } }
         };
         let before = sample(usage(1_000, 100), 10, Some(5.0));
         tokio::time::advance(Duration::from_secs(2)).await;
@@ -170,6 +201,8 @@ mod tests {
                 written_bytes_per_s: 100.0,
                 syncs_per_s: Some(10.0),
                 sleeps_per_s: 30.0,
+                peer_requests_per_s: Some(20.0),
+                task_polls_per_s: None,
             }]
         );
         assert_eq!(cost.cpu_per_s(), Some(0.5));

@@ -82,6 +82,9 @@ pub struct AggregatesBenchArgs {
     #[arg(long, value_name = "N", default_value_t = 16,
         value_parser = clap::value_parser!(u64).range(1..=4_096))]
     pub(crate) clients: u64,
+    /// Use the HTTP API: each client has a connection of its own, to the nodes in turn
+    #[arg(long)]
+    pub(crate) http: bool,
     /// How long the clients are measured
     #[arg(long, value_name = "S", default_value_t = 5,
         value_parser = clap::value_parser!(u64).range(1..=3_600))]
@@ -209,6 +212,10 @@ pub struct ReadBenchArgs {
     #[arg(long, value_name = "N", default_value_t = 1,
         value_parser = clap::value_parser!(u16).range(1..=1_024), help_heading = "The load")]
     pub(crate) readers: u16,
+    /// With --mode ends: the reads that each reader has in flight on its connection
+    #[arg(long, value_name = "N", default_value_t = 1,
+        value_parser = clap::value_parser!(u16).range(1..=256), help_heading = "The load")]
+    pub(crate) in_flight: u16,
     /// Records to append before a scan, unless the topic exists
     #[arg(long, value_name = "N", default_value_t = 1_000_000,
         value_parser = clap::value_parser!(u64).range(1..=1_000_000_000),
