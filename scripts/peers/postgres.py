@@ -16,7 +16,7 @@ from pathlib import Path
 
 from processes import Failed, free_ports, run, running
 from quipu_for_kafka import wait_for
-from workload import AGGREGATES, WORKLOADS, Figures, Times, Workload
+from workload import AGGREGATES, WORKLOADS, Times, Workload
 
 EVENTS = 10
 VALUE = "x" * 100
@@ -86,7 +86,7 @@ class Postgres:
             else f"the same, waiting for any one of {self._standbys} standbys."
         )
 
-    def run(self, workload: Workload, times: Times, folder: Path) -> Figures:
+    def run(self, workload: Workload, times: Times, folder: Path) -> dict[str, float]:
         # That user can't enter the folder of the run.
         rate = self.rate(AGGREGATES, workload.clients, times.seconds, folder.parent)
         return {"commands_per_s": rate}
