@@ -110,7 +110,7 @@ pub async fn run(nodes: Vec<String>) -> Result<()> {
 /// Orders one apple at a time, and returns how many it got.
 async fn writer(stocks: Repository<Stock>) -> Result<u64> {
     for taken in 0..ORDERS_EACH {
-        match stocks.execute(KEY, Stock::take_one).await {
+        match stocks.execute_speculatively(KEY, Stock::take_one).await {
             Ok(_) => {}
             Err(RepositoryError::Refused(StockError::SoldOut)) => return Ok(taken),
             Err(error) => return Err(error.into()),

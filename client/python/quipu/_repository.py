@@ -8,9 +8,9 @@ from typing import Any, Generic, TypeVar
 
 from ._callbacks import refuse_unrun
 from ._calls import Key, append_after_load, describe_topic, load, load_unconfirmed
-from ._errors import ConflictError, DuplicateIdError, QuipuError
-from ._session import Session, Steps, backoff
-from ._types import Event, KeyEvents, NewEvent, Placed, State, cloud_event_of
+from ._errors import ConflictError, DuplicateIdError, QuipuError, UnavailableError
+from ._session import TOKEN_REFUSED, Session, Steps, backoff
+from ._types import Appended, Event, KeyEvents, NewEvent, Placed, State, cloud_event_of
 
 C = TypeVar("C", bound=Session)
 S = TypeVar("S")
@@ -53,10 +53,13 @@ class Aggregates(Generic[C, S]):
             if not events:
                 return loaded.version
             try:
-                return (yield from self._append(key, events, loaded.version, None))
+                appended = yield from self._append(key, events, loaded.version, None)
             except ConflictError:
                 if time.monotonic() >= deadline:
                     raise
+            else:
+                yield from self._check_stored(key, appended.events)
+                return appended.version or loaded.version
 
     def _execute_unconfirmed(self, key: Key, decide: Decide[S]) -> Steps[int | None]:
         """Decides on a load that may be stale. Returns `None` if the decision does not count."""
@@ -75,23 +78,24 @@ class Aggregates(Generic[C, S]):
         if not events:
             return stored.version if (yield from is_current()) else None
         try:
-            return (yield from self._append(key, events, stored.version, token))
+            appended = yield from self._append(key, events, stored.version, token)
         except QuipuError as error:
-            # A node of release 0.4 refuses the token.
-            is_refused = error.code == "INVALID_ARGUMENT" and not error.may_have_happened
-            if isinstance(error, ConflictError) or (token and is_refused):
-                return None
-            raise
+            if error.may_have_happened or isinstance(error, UnavailableError):
+                raise
+            must_reload = isinstance(error, ConflictError) or TOKEN_REFUSED in str(error)
+            if not must_reload and (yield from is_current()):
+                raise
+            return None
+        yield from self._check_stored(key, appended.events)
+        return appended.version or stored.version
 
     def _append(
         self, key: Key, events: list[dict[str, Any]], version: int, token: str | None
-    ) -> Steps[int]:
+    ) -> Steps[Appended]:
         yield from self._refuse_an_id_twice(events)
-        appended = yield from append_after_load(
-            self._client, self._topic, events, key, version, token
+        return (
+            yield from append_after_load(self._client, self._topic, events, key, version, token)
         )
-        yield from self._check_stored(key, appended.events)
-        return appended.version or version
 
     def _refuse_an_id_twice(self, events: list[dict[str, Any]]) -> Steps[None]:
         counts = Counter((it.get("source"), it["id"]) for it in events if "id" in it)

@@ -22,6 +22,8 @@ T = TypeVar("T")
 CONNECT_SECONDS = 2.0
 # A node retries for 10 s by itself; a longer silence means that it hangs.
 ATTEMPT_SECONDS = 12.0
+# How a node of release 0.4 refuses an append with the token of a load.
+TOKEN_REFUSED = "unknown field `load_token`"
 SEQUENCE_MAX = 32767
 OUTAGE_PAUSE_SECONDS = 1.0
 
@@ -115,7 +117,9 @@ class Session:
                     warn(warning)
                 return answer
             is_unknown |= answer["outcome"] == "unknown" and method != "GET"
-            if not answer["retriable"] or time.monotonic() >= deadline:
+            # Only a newer node can tell whether such an append is stored.
+            is_too_old = is_unknown and TOKEN_REFUSED in answer["detail"]
+            if not (answer["retriable"] or is_too_old) or time.monotonic() >= deadline:
                 # A node recognises a retry BEFORE it checks the version.
                 is_unknown &= answer["code"] != "KEY_VERSION_CONFLICT"
                 raise error_of(answer | {"outcome": "unknown" if is_unknown else "definite"})

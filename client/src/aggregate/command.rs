@@ -1,10 +1,8 @@
-//! Runs a command: loads, decides, and appends if the aggregate is unchanged.
+//! Runs a command, and checks that a topic with `ids=unique` has all its events. `speculation` has
+//! the faster way to load for it.
 //!
-//! The first load is confirmed by the append (`crate::key::load`). Without a successful append, a
-//! linearizable read must show the same events before the decision counts.
-//!
-//! A topic with `ids=unique` leaves out each event whose id it knows, and appends the others. That
-//! is a success only for a repeat of the whole command.
+//! Such a topic leaves out each event whose id it knows, and appends the others. That is a success
+//! only for a repeat of the whole command.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,30 +11,20 @@ use bytes::Bytes;
 use quipu_batch::names;
 use tokio::time::{Instant, sleep};
 
-use super::{Aggregate, Done, Loaded, Moment, Repository, RepositoryError};
+use super::{Aggregate, Done, Moment, Repository, RepositoryError};
 use crate::{
-    AppendError, AppendOptions, AppendRecord, FetchOptions, KeyPage, KeyVersion, LoadToken,
-    ReadError, ReadKeyOptions,
+    AppendError, AppendOptions, AppendRecord, FetchOptions, KeyVersion, LoadToken, ReadError,
 };
 
 /// Longest backoff after a version conflict, in milliseconds. Without a backoff, the same writer
 /// could lose the race forever.
 const PAUSE_MS_MAX: u64 = 50;
 
-/// The first page of a load, which may be stale.
-struct Unconfirmed {
-    page: KeyPage,
-    token: LoadToken,
-}
-
 impl<A: Aggregate> Repository<A> {
     /// Runs a command: loads the aggregate, calls `decide` for the new events, and appends them
     /// under the key if the aggregate has not changed meanwhile. On a conflict, `decide` is called
     /// again with the new state, until the client's `retry_timeout` expires. Returns the version
     /// that `decide` saw.
-    ///
-    /// The first call of `decide` may see a stale state, and its result then has no effect. If it
-    /// returns an error, it is called again once the state is known to be current.
     ///
     /// With `ids=unique`, a command counts as appended if the key has all its ids. So derive each
     /// event's id from the command and the event's place in it, never from the version.
@@ -49,83 +37,31 @@ impl<A: Aggregate> Repository<A> {
         mut decide: impl FnMut(&A) -> Result<Vec<E>, A::Error>,
     ) -> Done<u64, A> {
         let key = key.into();
-        let (mut loaded, mut unconfirmed) = self.load_for_command(&key).await?;
+        let mut loaded = self.load(key.clone(), Moment::Now).await?;
         let partition = self.client.partition_of_key(&self.topic, &key).await;
         let partition = partition.map_err(ReadError::from)?;
         let deadline = self.client.shared.deadline();
         let mut pause_ms = 1;
         loop {
-            let keyed = |event: E| AppendRecord { key: Some(key.clone()), ..event.into() };
-            let records = match decide(&loaded.state) {
-                Ok(events) => Some(Vec::from_iter(events.into_iter().map(keyed))),
-                // The error is not kept, because this future would then need it to be `Send`.
-                Err(_) if unconfirmed.is_some() => None,
-                Err(error) => return Err(RepositoryError::Refused(error)),
-            };
-            let (was_refused, records) = (records.is_none(), records.unwrap_or_default());
-            let (page, token) = unconfirmed.take().map(|load| (load.page, load.token)).unzip();
+            let records = with_key(&key, decide(&loaded.state).map_err(RepositoryError::Refused)?);
             if records.is_empty() {
-                if !self.is_current(&key, page).await? {
-                    loaded = Box::pin(self.load(key.clone(), Moment::Now)).await?;
-                } else if !was_refused {
-                    return Ok(loaded.version);
-                }
-                continue;
+                return Ok(loaded.version);
             }
             let expected = KeyVersion::new(key.clone(), loaded.version);
-            match self.append_command(partition, records, expected, token).await {
+            match self.append_command(partition, records, expected, None).await {
                 Err(RepositoryError::Append(AppendError::VersionConflict { .. }))
-                    if page.is_some() || Instant::now() < deadline => {}
+                    if Instant::now() < deadline => {}
                 appended => return appended.map(|()| loaded.version),
             }
             let pause = Duration::from_millis(self.client.shared.rng().u64(..pause_ms));
             sleep(pause).await;
             pause_ms = PAUSE_MS_MAX.min(2 * pause_ms);
-            // An erasure keeps the version, so further events can't correct a stale state.
-            if page.is_some() {
-                loaded = Box::pin(self.load(key.clone(), Moment::Now)).await?;
-            } else {
-                Box::pin(self.advance(&mut loaded, Moment::Now, |_, _| {})).await?;
-            }
-        }
-    }
-
-    /// Snapshots, an erased key and an event that can't be applied need a linearizable load.
-    async fn load_for_command(&self, key: &Bytes) -> Done<(Loaded<A>, Option<Unconfirmed>), A> {
-        if self.snapshots.is_none() {
-            match self.load_unconfirmed(key).await {
-                Err(RepositoryError::Event { .. })
-                | Err(RepositoryError::Read(ReadError::KeyGone { .. })) => {}
-                loaded => return loaded,
-            }
-        }
-        Ok((Box::pin(self.load(key.clone(), Moment::Now)).await?, None))
-    }
-
-    async fn load_unconfirmed(&self, key: &Bytes) -> Done<(Loaded<A>, Option<Unconfirmed>), A> {
-        let options = ReadKeyOptions::default();
-        let (page, token) = self.client.load_key(&self.topic, key.clone(), options).await?;
-        let mut loaded = self.empty_at(key.clone(), 0);
-        let has_more = self.apply_page(&mut loaded, &page, Moment::Now, |_, _| {}).await?;
-        if has_more {
-            Box::pin(self.advance(&mut loaded, Moment::Now, |_, _| {})).await?;
-        }
-        Ok((loaded, token.map(|token| Unconfirmed { page, token })))
-    }
-
-    /// Whether a linearizable read returns the same as an unconfirmed one; `true` without that.
-    async fn is_current(&self, key: &Bytes, page: Option<KeyPage>) -> Result<bool, ReadError> {
-        let Some(page) = page else { return Ok(true) };
-        let read = self.client.read_key(&self.topic, key.clone(), ReadKeyOptions::default());
-        match Box::pin(read).await {
-            Ok(current) => Ok((current.version, current.records) == (page.version, page.records)),
-            Err(ReadError::KeyGone { .. }) => Ok(false),
-            Err(error) => Err(error),
+            self.advance(&mut loaded, Moment::Now, |_, _| {}).await?;
         }
     }
 
     /// Appends records of the expected key.
-    async fn append_command(
+    pub(super) async fn append_command(
         &self,
         partition: u32,
         records: Vec<AppendRecord>,
@@ -177,6 +113,11 @@ impl<A: Aggregate> Repository<A> {
         }
         Ok(true)
     }
+}
+
+pub(super) fn with_key(key: &Bytes, events: Vec<impl Into<AppendRecord>>) -> Vec<AppendRecord> {
+    let records = events.into_iter().map(Into::into);
+    records.map(|record| AppendRecord { key: Some(key.clone()), ..record }).collect()
 }
 
 /// Sees only ids in headers. The node's response shows the others, after the append.

@@ -5,6 +5,7 @@
 
 mod command;
 mod snapshot;
+mod speculation;
 
 use bytes::Bytes;
 use quipu_event::{Event, EventError};

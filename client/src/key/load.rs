@@ -1,5 +1,5 @@
 //! A command with one round trip to a majority: the load skips its own, and the append makes up for
-//! it. [`Repository::execute`](crate::Repository::execute) is built on this.
+//! it. [`crate::Repository::execute_speculatively`] is built on this.
 
 use std::fmt;
 
@@ -53,7 +53,7 @@ impl Client {
     }
 
     /// Like [`Client::append_raw`] with an expected version. With the token of a load, its success
-    /// also proves that the load was linearizable.
+    /// also proves that the load was linearizable, unless `ids=unique` has left out every record.
     ///
     /// # Errors
     /// As [`Client::append`]. With a token, [`AppendError::VersionConflict`] also means that the

@@ -1,10 +1,11 @@
 // Loads an aggregate, decides, and appends if it is unchanged.
 
 import type { Client, Key } from "./client.js";
-import { ConflictError, DuplicateIdError, QuipuError, erasedVersion } from "./errors.js";
+import { ConflictError, DuplicateIdError, QuipuError, UnavailableError } from "./errors.js";
+import { erasedVersion } from "./errors.js";
 import { type Appended, type CloudEvent, cloudEventOf } from "./events.js";
 import type { Event, NewEvent, State } from "./events.js";
-import { backOff } from "./transport.js";
+import { TOKEN_REFUSED, backOff } from "./transport.js";
 
 type Decide<S, Data> = (state: S) => NewEvent<Data>[] | Promise<NewEvent<Data>[]>;
 
@@ -36,7 +37,9 @@ export class Repository<S, Data = unknown> {
       const events = [await decide(loaded.state)].flat().map(cloudEventOf);
       if (events.length === 0) return loaded.version;
       try {
-        return await this.append(key, events, loaded.version);
+        const appended = await this.append(key, events, loaded.version);
+        await this.checkStored(key, appended.events);
+        return appended.version ?? loaded.version;
       } catch (error) {
         if (!(error instanceof ConflictError) || performance.now() >= deadline) throw error;
       }
@@ -61,23 +64,23 @@ export class Repository<S, Data = unknown> {
       return undefined;
     }
     if (events.length === 0) return (await isCurrent()) ? stored.version : undefined;
+    let appended: Appended;
     try {
-      return await this.append(key, events, stored.version, token);
+      appended = await this.append(key, events, stored.version, token);
     } catch (error) {
-      // A node of release 0.4 refuses the token.
-      const isRefused =
-        error instanceof QuipuError && error.code === "INVALID_ARGUMENT" && !error.mayHaveHappened;
-      if (error instanceof ConflictError || (token && isRefused)) return undefined;
-      throw error;
+      const isDefinite = error instanceof QuipuError && !error.mayHaveHappened;
+      if (!isDefinite || error instanceof UnavailableError) throw error;
+      const mustReload = error instanceof ConflictError || error.message.includes(TOKEN_REFUSED);
+      if (!mustReload && (await isCurrent())) throw error;
+      return undefined;
     }
+    await this.checkStored(key, appended.events);
+    return appended.version ?? stored.version;
   }
 
   private async append(key: Key, events: CloudEvent[], expectedVersion: number, token?: string) {
     await this.refuseAnIdTwice(events);
-    const options = { key, expectedVersion };
-    const appended = await this.client.appendAfterLoad(this.topic, events, options, token);
-    await this.checkStored(key, appended.events);
-    return appended.version ?? expectedVersion;
+    return this.client.appendAfterLoad(this.topic, events, { key, expectedVersion }, token);
   }
 
   private async advance(key: Key, known: State<S>): Promise<State<S>> {

@@ -28,6 +28,8 @@ export interface Call {
   parseJson?: (text: string) => unknown;
 }
 
+/** How a node of release 0.4 refuses an append with the token of a load. */
+export const TOKEN_REFUSED = "unknown field `load_token`";
 export const LONG_POLL_MS = 5_000;
 /** A node retries for 10 s by itself; a longer silence means that it hangs. */
 const ATTEMPT_MS = 12_000;
@@ -71,7 +73,9 @@ export class Transport {
         return result.answer;
       }
       isUnknown ||= result.outcome === "unknown";
-      if (!result.retriable || performance.now() >= deadline) {
+      // Only a newer node can tell whether such an append is stored.
+      const isTooOld = isUnknown && result.detail.includes(TOKEN_REFUSED);
+      if (!(result.retriable || isTooOld) || performance.now() >= deadline) {
         // A node recognises a retry BEFORE it checks the version.
         isUnknown &&= result.code !== "KEY_VERSION_CONFLICT";
         throw errorOf({ ...result, outcome: isUnknown ? "unknown" : "definite" });

@@ -89,7 +89,7 @@ async fn measure(target: &Target, args: &AggregatesBenchArgs) -> anyhow::Result<
     Ok(run)
 }
 
-/// Makes the calls of `Repository::execute`. Returns the number of events that were loaded.
+/// Makes the calls of `Repository::execute_speculatively`. Returns the number of loaded events.
 async fn load_and_append(client: &Client, key: &str) -> anyhow::Result<usize> {
     let (page, token) = client.load_key(TOPIC, key.to_owned(), ReadKeyOptions::default()).await?;
     if let Some(after_version) = page.next_after() {

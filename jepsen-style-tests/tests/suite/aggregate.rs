@@ -93,7 +93,7 @@ async fn a_decision_on_a_stale_load_does_not_count() {
     let seen = async |event_count: Option<usize>, is_stale: bool| {
         replace_topic(1).await;
         let mut seen = Vec::new();
-        let executed = stocks.execute("k", |stock| {
+        let executed = stocks.execute_speculatively("k", |stock| {
             if is_stale && seen.is_empty() {
                 block_in_place(|| Handle::current().block_on(replace_topic(2)));
             }
@@ -105,8 +105,8 @@ async fn a_decision_on_a_stale_load_does_not_count() {
         assert_eq!(version, 1 + u64::from(event_count == Some(1)));
         seen
     };
-    for (event_count, if_fresh) in [(Some(1), &[1][..]), (Some(0), &[1]), (None, &[1, 1])] {
-        assert_eq!(seen(event_count, false).await, if_fresh, "{event_count:?}");
+    for event_count in [Some(1), Some(0), None] {
+        assert_eq!(seen(event_count, false).await, [1], "{event_count:?}");
         assert_eq!(seen(event_count, true).await, [1, 2], "{event_count:?}");
     }
     node.stop().await;

@@ -81,6 +81,7 @@ pub struct AppendTarget {
     pub partition: Arc<Partition>,
     name: TopicPartition,
     expect_versions: Vec<KeyVersion>,
+    confirms_load: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -187,7 +188,8 @@ impl AppendRequest {
         let in_flight = cluster_node.metrics().append.in_flight_bytes.hold(batch.len());
         let routed_by = deadline.min(arrived + limits::CALL_WITHIN);
         let partition = route::partition_to_append_to(&cluster_node, &name, routed_by).await?;
-        let target = AppendTarget { cluster_node, partition, name, expect_versions };
+        let confirms_load = self.load_token.is_some();
+        let target = AppendTarget { cluster_node, partition, name, expect_versions, confirms_load };
         let rules = target.rules(self)?;
         let has_records = !(rules.is_atomic && batch.is_empty());
         let header =
@@ -392,7 +394,11 @@ impl AppendTarget {
             AppendError::VersionConflict { index, version } => {
                 let index = usize::try_from(*index).unwrap_or(usize::MAX);
                 let key = self.expect_versions.get(index).map_or(&[][..], |expected| &expected.key);
-                return ApiError::version_conflict(&self.name.to_string(), key, *version);
+                let conflict = match self.confirms_load {
+                    true => ApiError::load_conflict,
+                    false => ApiError::version_conflict,
+                };
+                return conflict(&self.name.to_string(), key, *version);
             }
             AppendError::NotLeader { leader } => {
                 route::leader_address(&self.cluster_node, self.partition.group(), *leader)

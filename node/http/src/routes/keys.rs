@@ -16,6 +16,9 @@ use crate::webhook::prefers;
 use node_runtime::limits;
 use node_service::access::Operation;
 
+/// Callers with one login share the stream of loads, so a large page would delay the others.
+const LOAD_BYTES_MAX: u32 = 64 << 10;
+
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
@@ -79,7 +82,8 @@ pub(super) async fn read_key(
     let options = ReadKeyOptions { after_version, ..ReadKeyOptions::default() };
     let (client, topic) = (&session.client, &path.topic);
     let page = if prefers(&headers, "load-token") {
-        client.load_key(topic, key.clone(), options.clone()).boxed().await
+        let first_page = ReadKeyOptions { max_bytes: LOAD_BYTES_MAX, ..options.clone() };
+        client.load_key(topic, key.clone(), first_page).boxed().await
     } else {
         client.read_key(topic, key.clone(), options.clone()).boxed().await.map(|page| (page, None))
     };

@@ -74,6 +74,17 @@ impl ApiError {
         Self::new(ErrorCode::KeyVersionConflict, message).with(Detail::KeyVersion { key, version })
     }
 
+    /// An append with the token of a load has failed, and its key has this version.
+    pub(crate) fn load_conflict(what: &str, key: &[u8], version: u64) -> Self {
+        let message = format!(
+            "key {:?} in {what} has version {version}, and may have changed since it was loaded; \
+             read all its events and decide again",
+            String::from_utf8_lossy(key)
+        );
+        let key = Bytes::copy_from_slice(key);
+        Self::new(ErrorCode::KeyVersionConflict, message).with(Detail::KeyVersion { key, version })
+    }
+
     /// A record's header expects another version than its key has.
     pub(crate) fn record_conflict(what: &str, record: u32, key: Bytes, version: u64) -> Self {
         // The key is last, because a long message is cut off.

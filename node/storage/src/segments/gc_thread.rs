@@ -80,4 +80,8 @@ fn run(store: &Store, stopped: &Receiver<()>) {
             }
         };
     }
+    // This includes the buffered rows, so a start after a clean stop needs no frame for replay.
+    if let Err(error) = store.rows.flush() {
+        tracing::warn!(%error, "the newest rows are left to the next start, which replays them");
+    }
 }
