@@ -1,6 +1,6 @@
 //! Copies the source of the published openraft, lets its queues start empty, lets a leader write
-//! without a lease, and makes the validation of its state optional. Raft's safety depends on none of
-//! these. As a build script, this applies to every build, also to `cargo install --git`.
+//! without a lease, and makes the validation of its state optional. Raft's safety depends on none
+//! of these. As a build script, this applies to every build, also to `cargo install --git`.
 
 use std::env;
 use std::error::Error;

@@ -40,7 +40,12 @@ pub(super) async fn run(global: &GlobalArgs, args: &AggregatesBenchArgs) -> anyh
         }
         runs.push(Box::pin(measure(&target, args)).await?);
     }
-    let settings = json!({ "aggregates": args.aggregates, "events": EVENTS, "clients": args.clients, "http": args.http });
+    let settings = json!({
+        "aggregates": args.aggregates,
+        "events": EVENTS,
+        "clients": args.clients,
+        "http": args.http,
+    });
     Report { bench: "aggregates", settings, runs }.finish(global, args.target.svg.as_deref())
 }
 

@@ -273,7 +273,8 @@ pub const KAFKA_APPEND_WITHIN_MIN: Duration = Duration::from_secs(1);
 // Leadership.
 
 /// A leader whose last quorum acknowledgement is older than this, or than the minimum election
-/// timeout, confirms its leadership before it accepts a write. For appends, node heartbeats suffice.
+/// timeout, confirms its leadership before it accepts a write.
+/// For an append, node heartbeats suffice.
 pub const QUORUM_FRESH_MAX: Duration = Duration::from_millis(1_000);
 /// The first retry interval of that confirmation; it doubles up to [`QUORUM_RETRY_MAX`].
 pub const QUORUM_RETRY: Duration = Duration::from_millis(10);

@@ -114,7 +114,7 @@ async fn a_quiesced_leader_appends_without_a_round_of_heartbeats_unless_it_is_cu
     until_quiesced(node).await;
     faults.send_if_modified(|faults| faults.isolated.insert(node.address.clone()));
     until("the leader to miss its followers", async || (!may_propose()).then_some(())).await;
-    assert_refused(append_after(node, &token, 0).await, ErrorCode::NotLeader);
+    assert_refused(append_after(node, &token, 0).await, ErrorCode::LeaderUnknown);
     assert_eq!(load(node).await.ok(), None, "a load is confirmed, and that fails");
 }
 
