@@ -482,7 +482,7 @@ def test_a_decision_on_a_stale_load_does_not_count(cluster, decision, is_stale):
         const decide = async (state) => {{
             if ({json.dumps(is_stale)} && seen.length === 0) {{
                 await fetch(`{cluster.urls[0]}/v1/topics/${{t}}`, {{ method: "DELETE" }});
-                await client.createTopic(t, {{ partitions: 1 }});
+                await client.createTopic(t, {{ partitions: 1, settings: {{ keys: "indexed" }} }});
                 await client.append(t, {{ type: "t", data: 2 }}, {{ key: "k" }});
             }}
             seen.push(state);
