@@ -29,6 +29,8 @@ pub struct PlantedBug {
 pub enum Exposure {
     /// The default workload.
     Seeds(&'static str),
+    /// The default workload, on stores that keep their entries in RocksDB.
+    WithoutSegments(&'static str),
     /// Consumer groups.
     Groups(&'static str),
     /// Kafka clients.
@@ -144,7 +146,7 @@ macro_rules! planted_bugs {
 
 use Exposure::{
     Access, Aggregates, Backup, Compaction, Cuts, Events, Groups, Kafka, Load, Order, Rules, Seeds,
-    Transactions,
+    Transactions, WithoutSegments,
 };
 
 planted_bugs! {
@@ -152,9 +154,10 @@ planted_bugs! {
         Seeds("power-cut-all"), true;
     AckBeforeQuorum: "durable", ["acked_appends_survive", "one_value_per_offset"],
         Seeds("crash,isolate-leader"), true;
-    // Must be caught as data loss, not only by the earlier alarm of `raft_safety`.
+    // Must be caught as data loss, not only by the earlier alarm of `raft_safety`. The segment log
+    // syncs entries even if it is not asked to.
     EntriesNotSynced: "durable", ["acked_appends_survive"],
-        Seeds("power-cut-all,slow-disk"), false;
+        WithoutSegments("power-cut-all,slow-disk"), false;
     VoteNotAwaited: "consensus", ["raft_safety"], Seeds("power-cut,isolate-leader"), true;
     VoteNotSynced: "consensus", ["raft_safety"], Seeds("power-cut,isolate-leader"), true;
     ReadWithoutQuorum: "linearizable", ["linearizable_reads"], Seeds("isolate-leader"), true;

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use node::config::TableLogs;
 use node::version::Release;
-use node_core::features::{FeatureLevel, FeatureRange, LEVELS, SUPPORTED};
+use node_core::features::{FeatureLevel, FeatureRange, SUPPORTED};
 use serde::{Deserialize, Serialize};
 
 use super::draw;
@@ -28,10 +28,15 @@ pub struct Versions {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Pair {
-    /// The release before the previous one, and this build.
-    SecondLastAndThis,
-    /// The previous release, and this build.
-    LastAndThis,
+    /// Release 0.2, the last without segments, and this build.
+    #[serde(rename = "0.2_and_this", alias = "second_last_and_this")]
+    From02,
+    /// Release 0.3 and this build.
+    #[serde(rename = "0.3_and_this", alias = "last_and_this")]
+    From03,
+    /// Release 0.4 and this build.
+    #[serde(rename = "0.4_and_this")]
+    From04,
     /// This build, and a future release with one more feature level.
     ThisAndNext,
 }
@@ -47,7 +52,7 @@ pub enum Side {
 impl Versions {
     /// Draws the releases for the nodes with these ids.
     pub(super) fn draw(labels: impl Iterator<Item = u64>, rng: &mut fastrand::Rng) -> Self {
-        let pair = Pair::ALL[usize::from(rng.u8(0..3))];
+        let pair = Pair::ALL[usize::from(rng.u8(0..4))];
         // Bootstrap with older nodes, newer nodes, or a mix.
         let first = match rng.u8(0..8) {
             0..=4 => Some(Side::Older),
@@ -66,11 +71,11 @@ impl Versions {
     /// The release that a node on this side announces.
     pub fn release(&self, side: Side) -> Release {
         match (self.pair, side) {
-            (Pair::LastAndThis, Side::Older) => earlier(1),
-            (Pair::SecondLastAndThis, Side::Older) => earlier(2),
-            (Pair::SecondLastAndThis | Pair::LastAndThis, Side::Newer)
-            | (Pair::ThisAndNext, Side::Older) => Release::default(),
+            (Pair::From02, Side::Older) => earlier("0.2"),
+            (Pair::From03, Side::Older) => earlier("0.3"),
+            (Pair::From04, Side::Older) => earlier("0.4"),
             (Pair::ThisAndNext, Side::Newer) => next(),
+            (Pair::ThisAndNext, Side::Older) | (_, Side::Newer) => Release::default(),
         }
     }
 
@@ -81,7 +86,7 @@ impl Versions {
 }
 
 impl Pair {
-    const ALL: [Self; 3] = [Self::ThisAndNext, Self::SecondLastAndThis, Self::LastAndThis];
+    const ALL: [Self; 4] = [Self::ThisAndNext, Self::From02, Self::From03, Self::From04];
 }
 
 impl Side {
@@ -90,11 +95,8 @@ impl Side {
     }
 }
 
-/// The release that came `count` releases before this build's.
-fn earlier(count: usize) -> Release {
-    let mut releases = Vec::from_iter(LEVELS.iter().rev().map(|notes| notes.release));
-    releases.dedup();
-    Release::acting_as(releases[count]).expect("it stands in the list")
+fn earlier(release: &str) -> Release {
+    Release::acting_as(release).expect("it stands in the list")
 }
 
 /// A future release with one more feature level.
@@ -105,7 +107,20 @@ fn next() -> Release {
 
 #[cfg(test)]
 mod tests {
+    use node_core::features::LEVELS;
+
     use super::*;
+
+    #[test]
+    fn every_release_after_the_first_is_the_older_one_of_a_pair() {
+        let older = Pair::ALL.map(|pair| {
+            Versions { pair, starts: BTreeMap::new(), snapshot_after: 1 }.release(Side::Older)
+        });
+        for notes in &LEVELS[1..] {
+            let levels = Release::acting_as(notes.release).unwrap_or_default().levels;
+            assert!(older.iter().any(|it| it.levels == levels), "{}", notes.release);
+        }
+    }
 
     #[test]
     fn a_newer_release_supports_a_level_that_the_older_one_does_not() {

@@ -113,7 +113,9 @@ impl BugSearch {
         let others = BTreeSet::new();
         let mut verdict = Verdict { planted_bug, caught, runs: 0, others, took: Duration::ZERO };
         match planted_bug.exposure {
-            Exposure::Seeds(faults) => self.run_seeds(faults, Workload::Mixed, &mut verdict)?,
+            Exposure::Seeds(faults) | Exposure::WithoutSegments(faults) => {
+                self.run_seeds(faults, Workload::Mixed, &mut verdict)?
+            }
             Exposure::Groups(faults) => self.run_seeds(faults, Workload::Groups, &mut verdict)?,
             Exposure::Kafka(faults) => self.run_seeds(faults, Workload::Kafka, &mut verdict)?,
             Exposure::Rules(faults) => self.run_seeds(faults, Workload::Rules, &mut verdict)?,
@@ -147,10 +149,10 @@ impl BugSearch {
     ) -> anyhow::Result<()> {
         let bug = verdict.planted_bug.bug.name();
         let faults = self.faults.as_deref().unwrap_or(faults);
-        let planted = Some(bug.to_owned());
         // The Raft checks fire first, so continue past them if another checker must catch the bug.
         let to_the_end = !verdict.planted_bug.checks.contains(&"raft_safety");
-        let sweep = self.sweep(faults, workload, planted, self.folder.join(bug))?;
+        let sweep =
+            self.sweep(faults, workload, Some(verdict.planted_bug), self.folder.join(bug))?;
         let sweep = Sweep { to_the_end, ..sweep };
         sweep.run(|report| {
             verdict.add(report);
@@ -171,7 +173,7 @@ impl BugSearch {
         &self,
         faults: &str,
         workload: Workload,
-        planted: Option<String>,
+        planted: Option<&PlantedBug>,
         folder: PathBuf,
     ) -> anyhow::Result<Sweep> {
         let faults = FaultChoice::parse(faults)?;
@@ -184,7 +186,8 @@ impl BugSearch {
             faults: faults.clone(),
             workload,
             mixed_versions: false,
-            without_segments: false,
+            without_segments: planted
+                .is_some_and(|it| matches!(it.exposure, Exposure::WithoutSegments(_))),
         };
         let seeds = self.seed..self.seed.saturating_add(self.runs);
         Ok(Sweep {
@@ -192,7 +195,7 @@ impl BugSearch {
             folder,
             jobs: self.jobs.get(),
             trace_text: false,
-            planted,
+            planted: planted.map(|it| it.bug.name().to_owned()),
             to_the_end: false,
         })
     }
@@ -256,6 +259,7 @@ fn table(verdicts: &[Verdict]) -> String {
         };
         let faults = match verdict.planted_bug.exposure {
             Exposure::Seeds(faults) => faults.to_owned(),
+            Exposure::WithoutSegments(faults) => format!("{faults}; without segments"),
             Exposure::Groups(faults) => format!("{faults}; groups"),
             Exposure::Kafka(faults) => format!("{faults}; Kafka clients"),
             Exposure::Transactions(faults) => format!("{faults}; transactions"),
