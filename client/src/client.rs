@@ -20,6 +20,7 @@ use crate::error::{CallError, ConnectError};
 use crate::events::LeftOutListener;
 use crate::group::{GroupConfig, GroupConsumer};
 use crate::groups::Groups;
+use crate::near::NearReplicas;
 use crate::options::ConnectOptions;
 use crate::producer::{Producer, ProducerConfig};
 use crate::refresher::refresh_periodically;
@@ -48,6 +49,7 @@ impl Drop for Refresher {
 pub(crate) struct Shared {
     pub(crate) config: ClientConfig,
     pub(crate) clock: Clock,
+    pub(crate) near: Option<Arc<NearReplicas>>,
     pub(crate) connections: Connections,
     /// Bytes that a producer may buffer under its quota, as last reported by a node; 0: no quota.
     window_bytes: AtomicU64,
@@ -89,6 +91,7 @@ impl Client {
         let turn = rng.usize(..config.nodes.len());
         let shared = Shared {
             clock: config.clock.clone().unwrap_or_else(Clock::system),
+            near: options.rack.clone().map(|rack| Arc::new(NearReplicas::new(rack))),
             connections: Connections::new(&config, &options)?,
             window_bytes: AtomicU64::new(0),
             left_out: LeftOutListener::default(),
@@ -133,6 +136,7 @@ impl Client {
         let shared = Shared {
             config: own.config.clone(),
             clock: own.clock.clone(),
+            near: own.near.clone(),
             connections: own.connections.with_login(login, node)?,
             window_bytes: AtomicU64::new(0),
             left_out: LeftOutListener::default(),

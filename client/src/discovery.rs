@@ -148,6 +148,7 @@ impl Shared {
                     .then(|| partition.leader_address.clone()),
             })
             .collect();
+        self.near.iter().for_each(|near| near.learn_topic(topic));
         let mut routing = self.routing();
         routing.learn_topic(&topic.topic, &topic.topic_id, &updates, Instant::now());
         routing.learn_lineage(&topic.topic, lineage);
@@ -285,7 +286,11 @@ impl Shared {
             // Older nodes don't report `silent`, so derive it.
             is_silent: node.silent.unwrap_or(hears_majority && !node.alive),
         });
-        self.routing().learn_nodes(&cluster.cluster_id, nodes)
+        self.routing().learn_nodes(&cluster.cluster_id, nodes)?;
+        if hears_majority {
+            self.near.iter().for_each(|near| near.learn_nodes(&cluster.nodes));
+        }
+        Ok(())
     }
 
     fn metadata_policy(&self, deadline: Instant) -> CallPolicy {

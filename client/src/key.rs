@@ -16,7 +16,7 @@ use quipu_proto::v1::read_stream_response::Result as ReadResult;
 
 pub use self::load::LoadToken;
 pub use self::pages::{BackwardPage, KeyList};
-use crate::calls::Target;
+use crate::calls::{CallPolicy, Target};
 use crate::client::Client;
 use crate::error::{CallError, ErrorCode, ReadError};
 use crate::read::ReadLevel;
@@ -123,11 +123,32 @@ impl Client {
         options: ReadKeyOptions,
     ) -> Result<KeyPage, ReadError> {
         let (target, request) = self.key_request(topic, key.into(), &options).await?;
+        let policy = self.shared.call_policy(true);
+        if self.shared.near.is_some() {
+            let read = |node| {
+                let (level, max_lag_ms) = ReadLevel::Linearizable.to_wire();
+                let request =
+                    v1::ReadKeyRequest { level: level.into(), max_lag_ms, ..request.clone() };
+                self.read_key_from(Target::Node(node), CallPolicy { once: true, ..policy }, request)
+            };
+            if let Some(page) =
+                Box::pin(self.shared.read_near(&target, policy.deadline, read)).await
+            {
+                return Ok(page);
+            }
+        }
+        self.read_key_from(target, policy, request).await
+    }
+
+    async fn read_key_from(
+        &self,
+        target: Target,
+        policy: CallPolicy,
+        request: v1::ReadKeyRequest,
+    ) -> Result<KeyPage, ReadError> {
         let response = self
             .shared
-            .call(&target, self.shared.call_policy(true), |connection| {
-                connection.read(Read::ReadKey(request.clone()))
-            })
+            .call(&target, policy, |connection| connection.read(Read::ReadKey(request.clone())))
             .await
             .map_err(gone_or)?;
         match response {

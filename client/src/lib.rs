@@ -111,6 +111,7 @@ mod groups;
 mod hedge;
 mod key;
 mod lineage;
+mod near;
 mod options;
 mod order;
 mod producer;

@@ -21,6 +21,7 @@ pub struct ConnectOptions {
     own: Option<(PathBuf, PathBuf)>,
     credentials: Option<Credentials>,
     client_id: Option<String>,
+    pub(crate) rack: Option<String>,
     pub(crate) breaker: CircuitBreaker,
     pub(crate) order_clock: Option<Arc<dyn quipu_proto::token::Clock>>,
 }
@@ -54,6 +55,13 @@ impl ConnectOptions {
     /// Sets the client id, which identifies the program for quotas and in the audit log.
     pub fn client_id(self, id: impl Into<String>) -> Self {
         Self { client_id: Some(id.into()), ..self }
+    }
+
+    /// Names the rack or zone in which the program runs, as the nodes' `rack` does. Fetches and
+    /// reads of a key then go to a replica there, and to the leader if that one fails. An empty
+    /// name is no rack.
+    pub fn rack(self, rack: impl Into<String>) -> Self {
+        Self { rack: Some(rack.into()).filter(|rack| !rack.is_empty()), ..self }
     }
 
     /// Configures when calls stop waiting for an unresponsive node.

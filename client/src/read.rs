@@ -154,9 +154,38 @@ impl Client {
     ) -> Result<Fetched, ReadError> {
         let (target, request) = topic_partition.request(offset, options);
         let policy = CallPolicy { may_wait: options.max_wait, ..policy };
+        if self.shared.near.is_some() {
+            let read = |node| {
+                let level = ReadLevel::Linearizable;
+                let options = FetchOptions { node: Some(node), level, ..options.clone() };
+                let (target, request) = topic_partition.request(offset, &options);
+                self.fetch_from(
+                    topic_partition,
+                    target,
+                    CallPolicy { once: true, ..policy },
+                    request,
+                )
+            };
+            if let Some(fetched) =
+                Box::pin(self.shared.read_near(&target, policy.deadline, read)).await
+            {
+                return Ok(fetched);
+            }
+        }
+        self.fetch_from(topic_partition, target, policy, request).await
+    }
+
+    async fn fetch_from(
+        &self,
+        topic_partition: TopicPartitionRef<'_>,
+        target: Target,
+        policy: CallPolicy,
+        request: v1::FetchRequest,
+    ) -> Result<Fetched, ReadError> {
         if let Some(filter) = topic_partition.filter {
             return Box::pin(self.select(&target, policy, request, filter)).await;
         }
+        let offset = request.offset;
         let response = self.call_fetch(&target, policy, request).await?;
         fetched(topic_partition.topic, topic_partition.partition, offset, response)
     }

@@ -7,6 +7,7 @@
 //! all changes are complete, and then uses the final placement.
 
 mod backup;
+mod balance;
 mod demands;
 mod events;
 mod settling;
@@ -100,6 +101,7 @@ impl Operator {
             if let Some(workload) = self.backup.as_ref().filter(|it| it.store.is_gone()) {
                 Box::pin(backup::require_new_backup(&client, workload)).await?;
             }
+            Box::pin(self.require_balanced(&client, plan)).await?;
             self.require_settled(&client, plan).await?;
         }
         let all = 0..plan.topic.partitions;
@@ -152,6 +154,7 @@ impl Operator {
             }
         })
         .await?;
+        Box::pin(self.set_balancer(&client, plan)).await?;
         let checkpoint_bytes = plan.topic.checkpoint_bytes.to_string();
         let topic = NewTopic {
             replication_factor: plan.topic.replication_factor,
@@ -165,6 +168,9 @@ impl Operator {
             }
         })
         .await?;
+        if !plan.stay_dead.is_empty() {
+            Box::pin(self.require_balanced(&client, plan)).await?;
+        }
         require("the topic is described", FORMED_WITHIN, async || {
             self.refresh_leaders(&client).await
         })

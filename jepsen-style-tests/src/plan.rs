@@ -7,6 +7,7 @@
 mod backup;
 mod draw;
 mod everything;
+mod racks;
 mod schedule;
 mod versions;
 mod workload;
@@ -21,6 +22,7 @@ use crate::workload::events::EventsPlan;
 pub use backup::{BackupPlan, StoreFault, StoreFaultKind};
 pub use draw::Draw;
 pub use everything::EverythingPlan;
+pub use racks::{BalancerPlan, RACKS};
 pub use schedule::{FaultChoice, UnknownFaultError};
 pub use versions::{Pair, Side, Versions};
 pub use workload::Workload;
@@ -41,6 +43,9 @@ pub struct Plan {
     /// The two releases of a mixed-version run; `None` if all nodes run this build.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub versions: Option<Versions>,
+    /// With it the nodes have racks, and the cluster moves replicas by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub balancer: Option<BalancerPlan>,
     /// Stores never migrate to segments, and keep using RocksDB's write-ahead log.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub without_segments: bool,
@@ -105,6 +110,8 @@ pub struct Plan {
 pub struct NodePlan {
     /// The node id, from 1.
     pub label: u64,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub rack: String,
     /// The latency of each disk sync.
     pub sync_ms: u64,
     /// The processor time of each poll of a Raft group's task, in microseconds.
@@ -183,6 +190,8 @@ pub struct PlanOptions {
     pub workload: Workload,
     /// Forces two releases, which otherwise a quarter of the seeds has.
     pub mixed_versions: bool,
+    /// Forces racks and the balancer, which otherwise a fifth of the seeds has.
+    pub racks: bool,
     /// See [`Plan::without_segments`].
     pub without_segments: bool,
 }
@@ -193,6 +202,9 @@ impl Plan {
         let mut rng = fastrand::Rng::with_seed(options.seed ^ 0x7175_6970_755f_706c);
         let until_ms = u64::try_from(options.until.as_millis()).unwrap_or(u64::MAX);
         let drawn = [3, 3, 3, 3, 3, 5, 5, 5, 5, 4, 6, 7][rng.usize(..12)];
+        let mut racks = racks::generator(options);
+        // The balancer needs a node to move replicas to.
+        let drawn = racks.as_mut().map_or(drawn, |rng| [4, 5, 6, 6, 6, 7][rng.usize(..6)]);
         let count = options.nodes.unwrap_or(drawn);
         let nodes = (1..=count).map(|label| NodePlan::draw(label, &mut rng)).collect();
         let topic = TopicPlan::draw(count, &mut rng);
@@ -232,6 +244,7 @@ impl Plan {
             nodes,
             spares,
             versions: None,
+            balancer: None,
             without_segments: options.without_segments,
             topic,
             latency_min_ms: 1,
@@ -277,7 +290,10 @@ impl Plan {
             Workload::Events => plan.with_events(&mut rng),
             Workload::Access => Self { guests: 3, readers: 1, consumers: 0, ..plan },
         };
-        plan.with_versions(options)
+        match racks {
+            Some(mut rng) => plan.with_racks(options, &mut rng).with_versions(options),
+            None => plan.with_versions(options),
+        }
     }
 
     /// Leaves the time to the clients of a workload that has its own.
@@ -297,8 +313,12 @@ impl Plan {
         self.faults.iter().any(|planned| matches!(planned.fault, Fault::RetryStorm(_)))
     }
 
-    /// Whether the plan has membership changes.
+    /// Whether replicas may move.
     pub fn changes_members(&self) -> bool {
+        self.balancer.is_some() || self.has_membership_faults()
+    }
+
+    pub fn has_membership_faults(&self) -> bool {
         self.faults.iter().any(|planned| matches!(planned.fault, Fault::Membership(_)))
     }
 
@@ -309,13 +329,16 @@ impl Plan {
         let is_upgrade = |planned: &FaultPlan| matches!(planned.fault, Fault::Upgrade(_));
         let named =
             matches!(&options.faults, FaultChoice::Only(kinds) if kinds.contains(&"upgrade"));
-        if rng.u8(0..4) > 0 && !options.mixed_versions && !named {
+        // Mixed versions stop the balancer, which must have spread a rack that stays down.
+        let loses_rack = self.balancer.is_some() && !self.stay_dead.is_empty();
+        if loses_rack || rng.u8(0..4) > 0 && !options.mixed_versions && !named {
             self.faults.retain(|planned| !is_upgrade(planned));
             return self;
         }
         let labels = self.nodes.iter().chain(&self.spares).map(|node| node.label);
         self.versions = Some(Versions::draw(labels, &mut rng));
-        let needs_this = !self.kafka.is_empty() || self.everything.is_some();
+        let needs_this =
+            !self.kafka.is_empty() || self.everything.is_some() || self.balancer.is_some();
         if let Some(versions) = self.versions.as_mut().filter(|_| needs_this) {
             // The previous release rejects Kafka clients, and lacks most other features.
             versions.pair = Pair::ThisAndNext;
@@ -397,7 +420,7 @@ impl NodePlan {
         let sync_ms = if slow { rng.u64(20..=60) } else { rng.u64(1..=8) };
         let clock_offset_ms = rng.i64(-500..=500);
         let clock_drift_ppm = rng.i64(-200..=200);
-        Self { label, sync_ms, poll_us: 0, clock_offset_ms, clock_drift_ppm }
+        Self { label, rack: String::new(), sync_ms, poll_us: 0, clock_offset_ms, clock_drift_ppm }
     }
 }
 
@@ -438,6 +461,7 @@ mod tests {
             faults: FaultChoice::Swarm,
             workload: Workload::Mixed,
             mixed_versions: false,
+            racks: false,
             without_segments: false,
         })
     }
@@ -478,6 +502,7 @@ mod tests {
                 faults,
                 workload,
                 mixed_versions: false,
+                racks: false,
                 without_segments: false,
             });
             assert!(groups.groups.iter().all(|members| *members >= 2) && !groups.groups.is_empty());
@@ -499,6 +524,7 @@ mod tests {
                 faults: FaultChoice::parse(faults).expect("both exist"),
                 workload: Workload::Mixed,
                 mixed_versions,
+                racks: false,
                 without_segments: false,
             });
             assert!(plan.versions.is_some() && !plan.faults.is_empty(), "{faults}");

@@ -481,6 +481,8 @@ impl WorkerFactory {
     fn new_worker(&mut self, simulation: &Simulation, plan: &Plan, process: &str) -> Worker {
         self.count += 1;
         let seed = plan.seed.wrapping_mul(0x9e37_79b9).wrapping_add(self.count);
+        let rack =
+            usize::try_from(seed % 4).ok().and_then(|it| crate::plan::RACKS.get(it).copied());
         Worker {
             process: process.to_owned(),
             recorder: simulation.recorder.clone(),
@@ -489,6 +491,7 @@ impl WorkerFactory {
             partitions: plan.topic.partitions,
             values: self.values.clone(),
             config: simulation.world.client_config(self.count),
+            rack: rack.filter(|_| plan.balancer.is_some()).unwrap_or_default(),
             kafka: simulation.world.kafka_endpoints(),
             controls: simulation.handles.clients.clone(),
         }

@@ -92,6 +92,7 @@ mod tests {
             faults,
             workload: Workload::Mixed,
             mixed_versions: false,
+            racks: false,
             without_segments: false,
         })
     }

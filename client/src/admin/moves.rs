@@ -47,6 +47,19 @@ impl Admin {
         Ok(())
     }
 
+    /// Undoes the unfinished move of a partition's replicas, and returns whether there was one.
+    /// Replicas that were added to raise the replication factor stay.
+    ///
+    /// # Errors
+    /// Fails if there is no such partition, or below feature level 11.
+    pub async fn cancel_move(&self, topic: &str, partition: u32) -> Result<bool, AdminError> {
+        let response = self.call(Target::Any, Idempotency::Idempotent, |mut admin| {
+            let request = v1::CancelMoveRequest { topic: topic.to_owned(), partition };
+            async move { admin.cancel_move(request).await }
+        });
+        Ok(response.await.map_err(|error| about_topic(topic, error))?.cancelled)
+    }
+
     /// Lists all replica moves in progress, regardless of who started them.
     ///
     /// # Errors

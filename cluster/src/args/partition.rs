@@ -41,6 +41,13 @@ pub(crate) enum PartitionCommand {
     },
     /// Move a partition's replicas to other nodes
     Move(MoveArgs),
+    /// Undo the unfinished move of a partition's replicas
+    CancelMove {
+        /// Name of the topic
+        topic: String,
+        /// Number of the partition
+        partition: u32,
+    },
     /// List the partitions whose replicas are being moved
     Moves,
     /// Make another replica the leader

@@ -37,6 +37,9 @@ pub(super) async fn run(global: &GlobalArgs, command: PartitionCommand) -> anyho
             print_line(&format!("{name} starts at offset {log_start_offset}"))
         }
         PartitionCommand::Move(args) => moves::begin(global, args).await,
+        PartitionCommand::CancelMove { topic, partition } => {
+            moves::cancel(global, &topic, partition).await
+        }
         PartitionCommand::Moves => moves::list(global).await,
         PartitionCommand::MoveLeader { topic, partition, to } => {
             connect(global).await?.admin().move_leader(&topic, partition, to).await?;

@@ -115,4 +115,5 @@ kinds! {
     EmptyDirectory: empty_directory::EmptyDirectory, "Nodes run for a while without their volumes.";
     RepeatedCommand: commands::RepeatedCommand, "An operator repeats a command.";
     StaleName: names::StaleName, "A node's name resolves to another node.";
+    RackOutage: power::RackOutage, "All nodes of a rack lose their power.";
 }

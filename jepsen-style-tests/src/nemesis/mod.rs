@@ -45,7 +45,7 @@ pub use context::{
 pub use disk::count_effects as count_disk_effects;
 pub use kinds::{Fault, FaultPlan, KINDS, Kind, KindEntry};
 pub use membership::pick;
-pub use power::Cut;
+pub use power::{Cut, RACK_OUTAGE};
 pub use target::Target;
 pub use upgrade::scenario as upgrade_scenario;
 

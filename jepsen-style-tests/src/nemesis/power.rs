@@ -1,4 +1,4 @@
-//! Power cuts of one or all nodes, and process crashes.
+//! Power cuts of one node, a rack or all nodes, and process crashes.
 //!
 //! A killed process leaves its writes in the page cache. Only a power cut exposes data that was
 //! acknowledged before it was synced, and cutting all nodes at once leaves no copy of such data.
@@ -8,7 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::context::{FaultContext, Injection};
 use super::kinds::Kind;
 use super::target::Target;
-use crate::plan::Draw;
+use crate::plan::{Draw, RACKS};
+
+pub const RACK_OUTAGE: &str = "rack";
 
 /// Effect: a power cut discarded unsynced writes.
 const LOSSY: &str = "power cuts that lost un-synced writes";
@@ -46,6 +48,14 @@ pub struct PowerCutAll {
     pub cuts: Vec<Cut>,
     /// The downtime of each node.
     pub down_ms: Vec<u64>,
+}
+
+/// All nodes of a rack lose their power at once.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RackOutage {
+    pub rack: String,
+    pub cut: Cut,
+    pub down_ms: u64,
 }
 
 /// A node's process crashes; its writes survive in the page cache.
@@ -105,6 +115,29 @@ impl Kind for PowerCutAll {
         let majority = 2 * lossy > ctx.world.nodes().len();
         ctx.count(LOSSY_MAJORITY, u64::from(majority));
         Injection::Installed(format!("nodes {up:?}: {losses:?} writes lost"))
+    }
+}
+
+impl Kind for RackOutage {
+    const NAME: &'static str = RACK_OUTAGE;
+    const PAUSE_MS: (u64, u64) = (8_000, 30_000);
+    const ON_REQUEST: bool = true;
+
+    fn draw(draw: &mut Draw<'_>) -> Self {
+        let rack = RACKS[draw.rng.usize(..RACKS.len())].to_owned();
+        Self { rack, cut: Cut::draw(draw), down_ms: draw.rng.u64(1_000..=15_000) }
+    }
+
+    fn inject(&self, ctx: &mut FaultContext<'_>) -> Injection {
+        let hosts = ctx.world.nodes().iter().filter(|it| it.is_up() && it.is_in_rack(&self.rack));
+        let labels: Vec<u64> = hosts.map(|host| host.label()).collect();
+        if labels.is_empty() {
+            return Injection::Skipped("no node of the rack is up");
+        }
+        for label in &labels {
+            cut(ctx, *label, self.cut, self.down_ms);
+        }
+        Injection::Installed(format!("rack {}: nodes {labels:?}", self.rack))
     }
 }
 

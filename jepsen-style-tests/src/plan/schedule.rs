@@ -4,7 +4,7 @@
 //! each other. Each seed therefore enables a subset (swarm testing: Groce and others, 2012).
 
 use super::Draw;
-use crate::nemesis::{FaultPlan, KINDS, KindEntry};
+use crate::nemesis::{FaultPlan, KINDS, KindEntry, RACK_OUTAGE};
 
 /// Which kinds of faults a run has.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,7 +47,7 @@ impl FaultChoice {
 /// Draws the faults of a run.
 pub(super) fn draw(until_ms: u64, choice: &FaultChoice, draw: &mut Draw<'_>) -> Vec<FaultPlan> {
     let mut faults = Vec::new();
-    for kind in KINDS {
+    for kind in KINDS.iter().filter(|kind| kind.name != RACK_OUTAGE) {
         // Draw disabled kinds too, so that the choice does not shift the other random draws.
         let drawn = draw_kind(kind, until_ms, draw);
         let tossed = draw.rng.bool();
@@ -61,6 +61,12 @@ pub(super) fn draw(until_ms: u64, choice: &FaultChoice, draw: &mut Draw<'_>) -> 
     }
     faults.sort_by_key(|fault: &FaultPlan| fault.at_ms);
     faults
+}
+
+/// Only a plan with racks has these.
+pub(super) fn draw_rack_outages(until_ms: u64, draw: &mut Draw<'_>) -> Vec<FaultPlan> {
+    let kind = KINDS.iter().find(|kind| kind.name == RACK_OUTAGE).expect("it is in the list");
+    draw_kind(kind, until_ms, draw)
 }
 
 fn draw_kind(kind: &KindEntry, until_ms: u64, draw: &mut Draw<'_>) -> Vec<FaultPlan> {

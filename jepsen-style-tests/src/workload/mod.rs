@@ -34,7 +34,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use node::env::Network;
-use quipu_client::{AdminError, Client, ClientConfig, Code, NewTopic, Outcome};
+use quipu_client::{AdminError, Client, ClientConfig, Code, ConnectOptions, NewTopic, Outcome};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -76,6 +76,8 @@ pub struct Worker {
     /// The next record number, shared by all clients.
     pub values: Rc<Cell<u64>>,
     pub config: ClientConfig,
+    /// The rack whose replicas the client reads; empty for none.
+    pub rack: &'static str,
     pub kafka: KafkaEndpoints,
     pub controls: Controls,
 }
@@ -105,7 +107,8 @@ impl Worker {
         // This can't fail, because the sender lives as long as the world.
         let _ = self.phase.wait_for(|phase| *phase > Phase::Forming).await;
         while self.is_working() {
-            match Client::connect(self.config.clone()).await {
+            let options = ConnectOptions::default().rack(self.rack);
+            match Client::connect_with(self.config.clone(), options).await {
                 Ok(client) => return Some(client),
                 Err(_) => sleep(RETRY_BACKOFF).await,
             }

@@ -93,7 +93,13 @@ impl NodeHost {
             disk: disk.for_node(Duration::from_millis(plan.sync_ms)),
         };
         let security = SecurityConfig { mode, is_simulated: true, ..SecurityConfig::default() };
-        let config = NodeConfig { release, table_logs, security, ..config(plan.label, &name) };
+        let config = NodeConfig {
+            release,
+            table_logs,
+            security,
+            rack: plan.rack.parse().ok(),
+            ..config(plan.label, &name)
+        };
         let config = Rc::new(RefCell::new(config));
         let starts_with = config.clone();
         let metrics: Rc<RefCell<Vec<Metrics>>> = Rc::default();
@@ -303,6 +309,10 @@ impl NodeHost {
     pub(super) fn cut_power(&mut self, sim: &mut Sim<'static>, cut: Cut) -> usize {
         self.stop(sim);
         self.disk.cut_power(cut.keep_percent)
+    }
+
+    pub fn is_in_rack(&self, rack: &str) -> bool {
+        self.config.borrow().rack.as_ref().is_some_and(|own| own.as_str() == rack)
     }
 
     /// Stops the node abruptly. Its writes survive in the page cache.

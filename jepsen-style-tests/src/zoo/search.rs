@@ -186,6 +186,7 @@ impl BugSearch {
             faults: faults.clone(),
             workload,
             mixed_versions: false,
+            racks: false,
             without_segments: planted
                 .is_some_and(|it| matches!(it.exposure, Exposure::WithoutSegments(_))),
         };

@@ -75,6 +75,7 @@ impl ReplicaHost {
         NodeReport {
             unreachable_targets_us: unreachable.collect(),
             disk_free_bytes: self.node_ctx.engine.space_left().ok().flatten(),
+            disk_total_bytes: self.node_ctx.engine.space_total(),
             disk_reserve_bytes: self.disk_reserve_bytes(),
             sync_p99_us: self.recent_syncs.lock().p99_us(),
             clock_skew_ms: None,

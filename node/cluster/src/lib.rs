@@ -10,14 +10,19 @@
 //! - `positions`: partition end offsets and consumer lag, from any node.
 //! - `order`: closes an order time in many partitions, and waits for their records.
 //! - `node_state`: drains this node, and moves replicas off nodes that are being removed.
+//! - `leaders`: returns leaderships to their preferred nodes; `balancer`: moves replicas.
+//! - `catch_up`: whether this node's replicas have caught up since its start.
 //! - `deletion`: deletes replicas, and decides when a topic's deletion is complete.
 //! - `cluster_report`: collects every node's report.
 //! - `reconcile`: makes local replicas and Raft memberships match the metadata.
 //! - `maintenance`: retention, the disk reserve, and log writer metrics.
 
+mod balancer;
+mod catch_up;
 mod cluster_report;
 mod deletion;
 mod latency;
+mod leaders;
 mod local_replica;
 mod maintenance;
 mod metadata;
@@ -39,11 +44,13 @@ use node_core::cause::Cause;
 use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId, NodeLabel, NodeUuid, TopicName};
 use node_core::metadata::MetadataState;
+use node_core::metadata::balancer::BalancePlan;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, Notify, Semaphore, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+pub use catch_up::CatchUp;
 pub use local_replica::{LocalReplica, ReplicaKind};
 pub use metadata::node_spec;
 pub use opening::{Opening, Seeder};
@@ -113,6 +120,8 @@ pub struct ReplicaHost {
     first_attempts: Mutex<Vec<oneshot::Receiver<()>>>,
     recent_syncs: Mutex<cluster_report::RecentSyncs>,
     new_groups: Mutex<new_groups::NewGroups>,
+    /// The balancer's last plan, while this node leads the metadata.
+    balance_plan: Mutex<BalancePlan>,
     /// The damage that scrubs and reads have found.
     pub findings: Arc<Findings>,
     /// Signalled when a proof waits for records to be sealed.
@@ -199,6 +208,7 @@ impl ReplicaHost {
             first_attempts: Mutex::default(),
             recent_syncs: Mutex::default(),
             new_groups: Mutex::default(),
+            balance_plan: Mutex::default(),
             findings,
             seal_now,
             archive,
@@ -218,6 +228,8 @@ impl ReplicaHost {
         self.jobs.start(latency::AdmissionControl::new(self));
         self.jobs.start(maintenance::LogRetention { host: self.clone() });
         self.jobs.start(node_state::Drain::new(self));
+        self.jobs.start(leaders::LeaderReturn::new(self));
+        self.jobs.start(balancer::Balance::new(self));
         Ok(())
     }
 

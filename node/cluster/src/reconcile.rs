@@ -428,13 +428,13 @@ fn next_step(me: ReplicaId, status: &GroupStatus, record: Option<&GroupRecord>) 
     (!retiring.is_empty()).then_some(Step::Settle(retiring))
 }
 
-/// Whether each of `voters` is within [`CAUGHT_UP_ENTRIES`] of the leader's log.
+/// Whether the new ones of `voters`, and a majority of them, are within [`CAUGHT_UP_ENTRIES`] of
+/// the leader's log. A voter that stays may be dead: the group is no worse off after the change.
 fn caught_up(status: &GroupStatus, voters: &BTreeSet<ReplicaId>) -> bool {
     let needed = status.last_index.unwrap_or(0).saturating_sub(CAUGHT_UP_ENTRIES);
-    voters.iter().all(|voter| {
-        let matched = status.matched.get(voter).copied().flatten();
-        matched.is_some_and(|index| index >= needed)
-    })
+    let is_near = |voter: &ReplicaId| status.matched.get(voter).copied().flatten() >= Some(needed);
+    voters.difference(&status.voters).all(is_near)
+        && 2 * voters.iter().filter(|voter| is_near(voter)).count() > voters.len()
 }
 
 /// Builds the manifest record of a replica assigned to this node.
@@ -474,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_that_is_no_member_any_more_takes_no_step() {
+    fn a_step_needs_a_leader_that_is_a_member_and_new_voters_that_have_caught_up() {
         let node = NodeUuid(uuid::Uuid::nil());
         let [member, removed, missing] = [1, 2, 3].map(ReplicaId);
         let replicas = [member, missing].map(|id| Placed { id, node, voter: true });
@@ -499,5 +499,14 @@ mod tests {
         };
         assert_eq!(next_step(member, &status, Some(&record)), Some(Step::Add(replicas[1])));
         assert_eq!(next_step(removed, &status, Some(&record)), None);
+
+        let with = |matched: [Option<u64>; 4]| {
+            let (ids, voters) = ([1, 2, 3, 4].map(ReplicaId), [1, 2, 3].map(ReplicaId).into());
+            let matched = ids.into_iter().zip(matched).collect();
+            let status = GroupStatus { voters, matched, ..status.clone() };
+            caught_up(&status, &[1, 2, 4].map(ReplicaId).into())
+        };
+        assert!(with([Some(1), None, None, Some(1)]), "a voter that stays may be dead");
+        assert!(!with([Some(1), Some(1), Some(1), None]), "a new one may not");
     }
 }

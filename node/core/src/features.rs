@@ -74,7 +74,7 @@ pub const LEVELS: &[LevelNotes] = &[
         level: FeatureLevel(11),
         release: "0.5",
         adds: "one order of all partitions, the version of a key in any read, conditions that a \
-               topic's events must meet",
+               topic's events must meet, placement by racks, automatic and cancelled moves",
     },
 ];
 
@@ -174,6 +174,9 @@ impl FeatureLevel {
     pub const ORDER: FeatureLevel = FeatureLevel(11);
     /// A topic may have `accept`, and a share of an atomic append names its user.
     pub const ACCEPT: FeatureLevel = FeatureLevel(11);
+    /// New groups are spread over racks, the metadata's voters can be chosen, moves can be
+    /// cancelled, and the cluster may have `balance=all`.
+    pub const BALANCER: FeatureLevel = FeatureLevel(11);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -135,7 +135,7 @@ impl Gateway {
             ..ClientConfig::new([&self.own_address])
         };
         let options = login_by(ctx.node_token()).order_clock(ctx.order_clock().clone());
-        Client::connect_with(config, options).map(Result::converted).boxed()
+        Client::connect_with(config, options.rack(ctx.rack())).map(Result::converted).boxed()
     }
 }
 

@@ -233,7 +233,7 @@ impl<'a> Change<'a> {
     ) -> Result<(), ItemError> {
         let (name, id, group) = self.find(topic, requested.partition_index)?;
         let Some(brokers) = &requested.replicas else {
-            return Err(self.not_cancelled(id, group).await);
+            return self.cancel(&name, id, group).await;
         };
         if !may_resize && brokers.len() != group.replicas.len() {
             let why = "the request does not allow another replication factor";
@@ -263,15 +263,30 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Returns the error for a cancellation, which is not supported.
-    async fn not_cancelled(&self, id: GroupId, group: &GroupRecord) -> ItemError {
+    async fn cancel(
+        &self,
+        name: &TopicPartition,
+        id: GroupId,
+        group: &GroupRecord,
+    ) -> Result<(), ItemError> {
+        self.check_time()?;
+        let deadline = Instant::now() + limits::CALL_WITHIN;
+        let cancelled = replicas::cancel_move(&self.local_node, name, deadline);
+        let cancelled = self.ctx.unless_stopped(cancelled).boxed();
+        let what = format!("cancel the move of {name}");
+        let cancelled = self.ctx.run_audited(OPERATION, Resource::CLUSTER, what, cancelled).await;
+        if cancelled.map_err(refused)? {
+            return Ok(());
+        }
         let cluster_report =
             self.cluster_report.get_or_init(|| self.local_node.cluster_report()).await;
-        if !replicas::is_moving(cluster_report, id, group) {
-            return failure(ResponseError::NoReassignmentInProgress, "no replica is being moved");
-        }
-        let why = "cancelling a reassignment is not supported; move the replicas back after it";
-        failure(ResponseError::InvalidRequest, why)
+        Err(if cluster_report.adding(id, group).is_empty() {
+            failure(ResponseError::NoReassignmentInProgress, "no replica is being moved")
+        } else {
+            let why =
+                "cancelling is not supported for additional replicas, or those of a lost disk";
+            failure(ResponseError::InvalidRequest, why)
+        })
     }
 
     fn find(

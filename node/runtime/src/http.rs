@@ -31,8 +31,10 @@ use crate::metrics::Exposition;
 /// Whether the node is ready to serve requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Readiness {
-    /// The node belongs to a cluster, has its metadata, and has opened its replicas.
+    /// The node belongs to a cluster, has its metadata, and its replicas have caught up.
     Ready,
+    /// The node serves, but some of its replicas are behind. The text names them.
+    CatchingUp(String),
     /// The text tells an operator what the node is waiting for.
     NotReady(Cow<'static, str>),
 }
@@ -144,11 +146,11 @@ async fn metrics(State(sources): State<Sources>) -> Response {
 }
 
 async fn readyz(State(sources): State<Sources>) -> (StatusCode, String) {
+    let not_ready = |why: &str| (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n"));
     match &*sources.readiness.borrow() {
         Readiness::Ready => (StatusCode::OK, "ready\n".to_owned()),
-        Readiness::NotReady(reason) => {
-            (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n"))
-        }
+        Readiness::CatchingUp(reason) => not_ready(reason),
+        Readiness::NotReady(reason) => not_ready(reason),
     }
 }
 

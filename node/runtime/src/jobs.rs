@@ -13,18 +13,20 @@ use crate::limits;
 use crate::metrics::{ByJob, CounterMetric};
 
 /// The names of all jobs, so that their metrics exist before they start.
-pub(crate) const NAMES: [&str; 19] = [
+pub(crate) const NAMES: [&str; 21] = [
     "admission",
     "backup_check",
     "backup_collection",
     "backup_requests",
     "backup_round",
     "backup_scrub",
+    "balance",
     "compact",
     "deleted_topics",
     "disk",
     "drain",
     "erasure",
+    "leaders",
     "orphans",
     "reconcile",
     "restore",

@@ -422,6 +422,19 @@ pub const HAND_OVER_SEEN_MAX: Duration = Duration::from_millis(1_000);
 /// Concurrent replica moves in the whole cluster. Each reads a log on one node and writes it on
 /// another, on top of the clients' load.
 pub const MOVES_AT_ONCE: usize = 4;
+/// How often the balancer looks at the nodes and its leaderships, and plans while it has work.
+pub const BALANCE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often it plans otherwise, for the sake of disks. Each plan needs a report of every node.
+pub const BALANCE_IDLE_INTERVAL: Duration = Duration::from_secs(30);
+/// The leaderships that a node returns in each [`BALANCE_INTERVAL`]; one while it misses a latency
+/// target.
+pub const LEADERS_RETURNED_MAX: usize = 32;
+/// How often a node that has started checks whether its replicas have caught up.
+pub const CATCH_UP_POLL: Duration = Duration::from_millis(100);
+/// A replica has caught up if it has what its leader had committed at most this long ago.
+pub const CATCH_UP_LAG_MAX: Duration = Duration::from_secs(2);
+/// How long a group without a known leader keeps a node from being ready.
+pub const CATCH_UP_LEADER_WITHIN: Duration = Duration::from_secs(5);
 /// Timeout for a peer's node report.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Samples of the log writer's statistics that are kept, one each [`MAINTENANCE_INTERVAL`]: a

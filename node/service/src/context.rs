@@ -101,6 +101,11 @@ impl RequestContext {
         self.node_ctx.clock.clone()
     }
 
+    /// This node's rack; empty if it has none.
+    pub fn rack(&self) -> &str {
+        self.node_ctx.config.rack.as_ref().map_or("", |rack| rack.as_str())
+    }
+
     /// Has the token for a response, and takes that of a request.
     pub fn order_clock(&self) -> &Arc<OrderClock> {
         self.node_ctx.peers.clock()

@@ -6,12 +6,12 @@
 //!
 //! A node's label is its `--node-id`. It is only a name: the node's identity is its UUID.
 
+use std::sync::Arc;
+
 use futures::FutureExt as _;
-use node_core::cluster_report::ClusterReport;
 use node_core::ids::{GroupId, NodeLabel, NodeUuid};
 use node_core::metadata::{
-    GroupRecord, MetadataCommand, MetadataOutcome, MetadataState, PlaceGroup, PlacementError,
-    Replica,
+    MetadataCommand, MetadataOutcome, MetadataState, PlaceGroup, PlacementError, Replica,
 };
 use tokio::time::Instant;
 
@@ -47,7 +47,7 @@ pub async fn reassignments(ctx: &RequestContext) -> Result<Vec<Reassignment>, Ap
     for (topic, record) in metadata.topics() {
         for (number, id) in (0..).zip(&record.partitions) {
             let Some(group) = metadata.groups().get(id) else { continue };
-            if !is_moving(&cluster_report, *id, group) {
+            if !cluster_report.is_moving(*id, group) {
                 continue;
             }
             let labels = |replicas: &[Replica]| {
@@ -57,28 +57,12 @@ pub async fn reassignments(ctx: &RequestContext) -> Result<Vec<Reassignment>, Ap
             let mut removing = labels(&group.retiring);
             // A replica that replaces a lost one has the same label.
             removing.retain(|node| !nodes.contains(node));
-            let adding = labels(&adding(&cluster_report, *id, group));
+            let adding = labels(&cluster_report.adding(*id, group));
             let partition = TopicPartition { topic: topic.clone(), number };
             found.push(Reassignment { partition, nodes, adding, removing });
         }
     }
     Ok(found)
-}
-
-/// Returns whether a group has replicas that must still leave it or get their intended role.
-pub fn is_moving(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> bool {
-    !group.is_deleted()
-        && (!group.retiring.is_empty() || !adding(cluster_report, id, group).is_empty())
-}
-
-/// Returns the replicas to which the group's leader has not given their intended role (voter or
-/// learner) yet. Returns none if the report has no leader for the group.
-fn adding(cluster_report: &ClusterReport, id: GroupId, group: &GroupRecord) -> Vec<Replica> {
-    let Some((_, lead)) = cluster_report.lead(id) else { return Vec::new() };
-    let is_new = |replica: &&Replica| {
-        lead.members.get(&replica.id).is_none_or(|member| member.voter != replica.voter)
-    };
-    group.replicas.iter().filter(is_new).copied().collect()
 }
 
 /// Starts moving a partition's replicas to the nodes with these labels. Idempotent.
@@ -89,15 +73,11 @@ pub async fn reassign(
     deadline: Instant,
 ) -> Result<(), ApiError> {
     // The command is rejected unless it names the current placement, so the metadata must be fresh.
-    route::fresh_metadata(cluster_node, deadline).await?;
-    let partition = [(&name.topic, name.number)];
-    let metadata = route::partitions_exist(cluster_node, partition.into_iter(), deadline).await?;
-    let group = metadata.partition_group(&name.topic, name.number);
-    let group = group.expect("it was just found to be there");
+    let (metadata, group) = fresh_group(cluster_node, name, deadline).await?;
     let replicas = metadata.groups().get(&group).map_or(&[][..], |record| &record.replicas);
     let expected = Vec::from_iter(replicas.iter().map(|replica| replica.node));
     let nodes = nodes(&metadata, labels)?;
-    // A move to a dead node would wait for it, and moves can't be cancelled.
+    // A move to a dead node would wait for it.
     let is_down = |node: NodeUuid| cluster_node.liveness().was_found_dead(node);
     if let Some(down) = nodes.iter().find(|node| !expected.contains(node) && is_down(**node)) {
         let label = label(&metadata, *down);
@@ -105,6 +85,37 @@ pub async fn reassign(
     }
     let placement = PlaceGroup { group, expected, nodes, removal_of: None };
     place(cluster_node, placement, &name.to_string(), deadline).await
+}
+
+/// Undoes the unfinished move of a partition's replicas. Returns whether there was one. Replicas
+/// that were added to raise the replication factor stay.
+pub async fn cancel_move(
+    LocalNode(cluster_node): &LocalNode,
+    name: &TopicPartition,
+    deadline: Instant,
+) -> Result<bool, ApiError> {
+    let (metadata, group) = fresh_group(cluster_node, name, deadline).await?;
+    if !metadata.can_cancel_move(group) {
+        return Ok(false);
+    }
+    let proposed = cluster_node.propose(MetadataCommand::CancelMove { group }, deadline).await;
+    let in_time = Instant::now() < deadline;
+    match proposed.map_err(|failure| ApiError::of_proposal(failure, "the cancellation", in_time))? {
+        MetadataOutcome::Placed => Ok(true),
+        other => Err(ApiError::of_outcome(other, "")),
+    }
+}
+
+async fn fresh_group(
+    cluster_node: &ClusterNode,
+    name: &TopicPartition,
+    deadline: Instant,
+) -> Result<(Arc<MetadataState>, GroupId), ApiError> {
+    route::fresh_metadata(cluster_node, deadline).await?;
+    let partition = [(&name.topic, name.number)];
+    let metadata = route::partitions_exist(cluster_node, partition.into_iter(), deadline).await?;
+    let group = metadata.partition_group(&name.topic, name.number);
+    Ok((metadata, group.expect("it was just found to be there")))
 }
 
 /// Stores the desired placement of a group's replicas. `name` is for error messages.
@@ -126,9 +137,10 @@ pub async fn place(
             PlacementError::Busy => ApiError::stale(format!(
                 "replicas of {name} are being moved; try again when that is done"
             )),
-            PlacementError::Metadata => {
-                ApiError::invalid("group: the metadata are on every node, and are not placed")
-            }
+            PlacementError::Metadata => ApiError::invalid(
+                "group: the metadata are on every node, and their voters can be chosen only from \
+                 feature level 11 on",
+            ),
             PlacementError::Node => ApiError::invalid(
                 "nodes: one stands there twice, or takes no replicas; see `quipu node ls`",
             ),

@@ -1,8 +1,9 @@
-//! `quipu partition move` and `quipu partition moves`.
+//! `quipu partition move`, `cancel-move` and `moves`.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use quipu_client::Admin;
 use quipu_command::args::GlobalArgs;
 use quipu_command::output::table::{Column, NONE, table};
 use quipu_command::output::{print, print_json, print_line};
@@ -14,6 +15,7 @@ use crate::commands::{connect, is_json};
 
 /// Interval between checks whether the move is complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const DESCRIPTIONS_MAX: usize = 12;
 
 pub(super) async fn begin(global: &GlobalArgs, args: MoveArgs) -> anyhow::Result<()> {
     let MoveArgs { topic, partition, to, within, no_wait } = args;
@@ -33,6 +35,9 @@ pub(super) async fn begin(global: &GlobalArgs, args: MoveArgs) -> anyhow::Result
         }
         sleep(POLL_INTERVAL).await;
     };
+    if is_done && !is_on(&admin, &topic, partition, &to).await? {
+        bail!("the move of {topic}/{partition} was cancelled, or another has followed it");
+    }
     if is_json(global) {
         return print_json(&json!({
             "topic": topic, "partition": partition, "nodes": to, "done": is_done,
@@ -40,6 +45,33 @@ pub(super) async fn begin(global: &GlobalArgs, args: MoveArgs) -> anyhow::Result
     }
     let state = if is_done { "is on" } else { "is being moved to" };
     print_line(&format!("{topic}/{partition} {state} nodes {}", joined(&to)))
+}
+
+/// Asks again for a while, because a node's description may lag.
+async fn is_on(admin: &Admin, topic: &str, partition: u32, nodes: &[u64]) -> anyhow::Result<bool> {
+    for _ in 0..DESCRIPTIONS_MAX {
+        let mut partitions = admin.describe_topic(topic).await?.partitions.into_iter();
+        let found = partitions.find(|it| it.partition == partition);
+        if found.is_some_and(|it| nodes.iter().all(|node| it.replicas.contains(node))) {
+            return Ok(true);
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(false)
+}
+
+pub(super) async fn cancel(global: &GlobalArgs, topic: &str, partition: u32) -> anyhow::Result<()> {
+    let cancelled = connect(global).await?.admin().cancel_move(topic, partition).await?;
+    if is_json(global) {
+        return print_json(
+            &json!({ "topic": topic, "partition": partition, "cancelled": cancelled }),
+        );
+    }
+    print_line(&if cancelled {
+        format!("the move of {topic}/{partition} is cancelled")
+    } else {
+        format!("{topic}/{partition} has no move that can be cancelled")
+    })
 }
 
 pub(super) async fn list(global: &GlobalArgs) -> anyhow::Result<()> {

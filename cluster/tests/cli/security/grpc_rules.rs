@@ -48,7 +48,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("DescribeBackup", "", "describe cluster"),
     ("BackUp", "", "cluster-action cluster"),
     ("Restore RestoreWith BeginBackup", "", "cluster-action cluster, alter cluster"),
-    ("MoveReplicas Verify", "1=t", "cluster-action cluster"),
+    ("MoveReplicas CancelMove Verify", "1=t", "cluster-action cluster"),
     ("Explain", "1{ 1=bob 2=all 3=cluster }", "describe cluster"),
     ("InitCluster FinalizeLevel PlaceReplicas MoveLeader", "", "cluster-action cluster"),
     ("DrainNode ResumeNode RemoveNode CancelRemoval", "1=99", "cluster-action cluster"),

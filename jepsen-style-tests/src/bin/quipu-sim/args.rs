@@ -89,6 +89,9 @@ pub(super) struct SeedArgs {
     /// Nodes of two releases in every seed; else a quarter of the seeds has them
     #[arg(long)]
     pub(super) mixed_versions: bool,
+    /// Three racks and the balancer in every seed; else a fifth of the seeds has them
+    #[arg(long)]
+    pub(super) racks: bool,
     /// Stores keep RocksDB's write-ahead log, as they do until feature level 3 is finalized.
     #[arg(long)]
     pub(super) without_segments: bool,
@@ -219,6 +222,7 @@ impl SeedArgs {
             faults: faults.clone(),
             workload: self.workload,
             mixed_versions: self.mixed_versions,
+            racks: self.racks,
             without_segments: self.without_segments,
         };
         let plans = (self.seed..=self.last_seed()?).map(|seed| Plan::draw(&options(seed)));
@@ -246,6 +250,7 @@ impl SeedArgs {
         format!(
             "cargo sim run --seed {seed} --until {until}{nodes}{faults}{workload}{versions}{store}"
         ) + if self.latency_targets { " --latency-targets" } else { "" }
+            + if self.racks { " --racks" } else { "" }
     }
 }
 

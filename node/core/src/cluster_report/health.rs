@@ -6,6 +6,7 @@
 //! - here: disks, clocks, versions;
 //! - `nodes`: unreachable nodes;
 //! - `groups`: Raft groups that are unavailable, under-replicated, or led by too few nodes;
+//! - `racks`: groups that would not survive the loss of a rack;
 //! - `rescue`: how to save the remaining data of unrecoverable groups;
 //! - `keys`: topics with keys in the wrong partition;
 //! - `latency`: latency targets that the hardware can't meet;
@@ -15,6 +16,7 @@ mod groups;
 mod keys;
 mod latency;
 mod nodes;
+mod racks;
 mod rescue;
 mod tables;
 
@@ -22,7 +24,7 @@ use std::collections::BTreeMap;
 
 pub use self::groups::{groups_needing, not_served};
 pub use self::tables::{Table, TableUsage};
-use super::ClusterReport;
+use super::{ClusterReport, DISK_WARNING_FACTOR};
 use crate::features::FeatureLevel;
 use crate::ids::{GroupId, NodeLabel, NodeUuid};
 use crate::metadata::{GroupKind, GroupRecord, MetadataState, NodeState};
@@ -31,8 +33,6 @@ use crate::metadata::{GroupKind, GroupRecord, MetadataState, NodeState};
 const CLOCK_SKEW_MAX_MS: u64 = 10_000;
 /// Above this clock skew, health gives advice.
 const CLOCK_SKEW_NOTED_MS: u64 = 500;
-/// Health warns when free space falls below this multiple of the disk reserve.
-const DISK_WARNING_FACTOR: u64 = 2;
 /// A 99th percentile of fsync latency above this delays appends.
 const SYNC_SLOW_US: u64 = 100_000;
 /// The most names that one finding lists.
@@ -89,6 +89,8 @@ pub enum HealthIssueKind {
     MisplacedKeys,
     /// A topic misses its latency target even without other work.
     TargetUnreachable,
+    /// Groups would lose their majority with one rack.
+    RackRisk,
 }
 
 /// One thing that is wrong, or could be better.
@@ -114,6 +116,7 @@ pub fn findings(metadata: &MetadataState, cluster_report: &ClusterReport) -> Vec
     checker.check_links(&mut found);
     checker.check_groups(&mut found);
     checker.check_leaders(&mut found);
+    checker.check_racks(&mut found);
     checker.check_disks(&mut found);
     checker.check_tables(&mut found);
     checker.check_keys(&mut found);
@@ -132,7 +135,8 @@ impl Finding {
     #[must_use]
     pub fn is_unhealthy(&self, level: FeatureLevel) -> bool {
         match (self.severity, self.kind) {
-            (Severity::Advice, _) | (_, HealthIssueKind::TableEvicts) => false,
+            (Severity::Advice, _)
+            | (_, HealthIssueKind::TableEvicts | HealthIssueKind::RackRisk) => false,
             // Earlier releases don't report these, so they would appear in the middle of an
             // upgrade. Their remedies (offset expiry, a partitioner) need it to be finalized.
             (Severity::Warning, HealthIssueKind::TableFull | HealthIssueKind::MisplacedKeys) => {
@@ -167,6 +171,7 @@ impl HealthIssueKind {
             HealthIssueKind::TableEvicts => "table_evicts",
             HealthIssueKind::MisplacedKeys => "misplaced_keys",
             HealthIssueKind::TargetUnreachable => "target_unreachable",
+            HealthIssueKind::RackRisk => "rack_risk",
         }
     }
 }
@@ -378,8 +383,17 @@ impl Checker<'_> {
 /// Reports nodes that run different builds. Needs only the metadata.
 #[must_use]
 pub fn mixed_versions(metadata: &MetadataState) -> Option<Finding> {
+    mixed_versions_among(metadata, |_| true)
+}
+
+/// As [`mixed_versions`], for some of the members.
+#[must_use]
+pub fn mixed_versions_among(
+    metadata: &MetadataState,
+    counts: impl Fn(NodeUuid) -> bool,
+) -> Option<Finding> {
     let mut versions: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (_, node) in metadata.members() {
+    for (_, node) in metadata.members().filter(|(node, _)| counts(*node)) {
         versions.entry(node.version.build()).or_default().push(node.label.to_string());
     }
     let descriptions: Vec<String> = versions

@@ -14,10 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::health::{
     Finding, HealthIssueKind, Severity, Table, TableUsage, findings, group_name, groups_needing,
-    mixed_versions, name_of, not_served, worst,
+    mixed_versions, mixed_versions_among, name_of, not_served, worst,
 };
 pub use self::status::{NodeStatus, Phase, node_status};
 use crate::ids::{GroupId, NodeUuid, ReplicaId};
+use crate::metadata::{GroupRecord, Replica};
 
 /// A replica that lags by at most this many entries counts as caught up. Allows for the entries in
 /// flight under load.
@@ -26,6 +27,9 @@ pub const CAUGHT_UP_ENTRIES: u64 = 1_000;
 /// The same bound in bytes, because a thousand entries may be gigabytes. Allows for two retention
 /// steps, which the nodes don't take at the same moment.
 pub const CAUGHT_UP_BYTES: u64 = 128 << 20;
+
+/// Health warns when free space falls below this multiple of the disk reserve.
+const DISK_WARNING_FACTOR: u64 = 2;
 
 /// The reports of all nodes that responded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -50,6 +54,8 @@ pub enum Occupant {
 pub struct NodeReport {
     /// `None` if the node can't determine its free space.
     pub disk_free_bytes: Option<u64>,
+    /// The size of its file system; `None` if it is unknown.
+    pub disk_total_bytes: Option<u64>,
     /// The node rejects appends when fewer bytes than this are free.
     pub disk_reserve_bytes: u64,
     /// The 99th percentile of its synced writes in the last minute.
@@ -131,6 +137,32 @@ impl ClusterReport {
     pub fn bytes_of(&self, group: GroupId) -> u64 {
         let replicas = self.nodes.values().filter_map(|node| node.replicas.get(&group));
         replicas.map(|replica| replica.bytes).max().unwrap_or(0)
+    }
+
+    /// Whether a group has replicas that must still leave it or get their intended role.
+    #[must_use]
+    pub fn is_moving(&self, id: GroupId, group: &GroupRecord) -> bool {
+        !group.is_deleted() && (!group.retiring.is_empty() || !self.adding(id, group).is_empty())
+    }
+
+    /// The replicas to which the group's leader has not given their intended role (voter or
+    /// learner) yet; none if the group has no leader.
+    #[must_use]
+    pub fn adding(&self, id: GroupId, group: &GroupRecord) -> Vec<Replica> {
+        let Some((_, lead)) = self.lead(id) else { return Vec::new() };
+        let is_new = |replica: &&Replica| {
+            lead.members.get(&replica.id).is_none_or(|member| member.voter != replica.voter)
+        };
+        group.replicas.iter().filter(is_new).copied().collect()
+    }
+}
+
+impl NodeReport {
+    /// The bytes that the disk takes before health warns of it.
+    #[must_use]
+    pub fn bytes_until_warning(&self) -> Option<u64> {
+        let kept_free = self.disk_reserve_bytes.saturating_mul(DISK_WARNING_FACTOR);
+        Some(self.disk_free_bytes?.saturating_sub(kept_free))
     }
 }
 

@@ -57,6 +57,7 @@ const KIND_RECOVER: u8 = 45;
 const KIND_ERASE_EVERYWHERE: u8 = 46;
 const KIND_BACKUP: u8 = 47;
 const KIND_RESTORE: u8 = 48;
+const KIND_CANCEL_MOVE: u8 = 49;
 
 /// A command of the metadata group. Every command is idempotent, so it may be retried after an
 /// unknown outcome. The exception is harmless: a retry allocates another block of producer ids.
@@ -113,6 +114,8 @@ pub enum MetadataCommand {
     },
     /// Moves replicas of a group.
     PlaceGroup(PlaceGroup),
+    /// Undoes the unfinished move of a group's replicas, if there is one.
+    CancelMove { group: GroupId },
     /// Completes the removal of a node that no longer holds replicas.
     RemoveNode { node: NodeUuid },
     /// Records a node's rack.
@@ -218,6 +221,7 @@ impl MetadataCommand {
             MetadataCommand::EraseEverywhere(_)
             | MetadataCommand::Backup(_)
             | MetadataCommand::Restore(_) => FeatureLevel::BACKUP_RECORD,
+            MetadataCommand::CancelMove { .. } => FeatureLevel::BALANCER,
             MetadataCommand::AddPartitions(_) => FeatureLevel::TOPICS_GROW,
             MetadataCommand::ChangeAccess(changes) => changes.known_since(),
             MetadataCommand::ConfigureTopic(configure)
@@ -272,6 +276,7 @@ impl MetadataCommand {
             MetadataCommand::ReplaceReplica { .. } => KIND_REPLACE_REPLICA,
             MetadataCommand::SetNodeState { .. } => KIND_SET_NODE_STATE,
             MetadataCommand::PlaceGroup(_) => KIND_PLACE_GROUP,
+            MetadataCommand::CancelMove { .. } => KIND_CANCEL_MOVE,
             MetadataCommand::RemoveNode { .. } => KIND_REMOVE_NODE,
             MetadataCommand::SetRack { .. } => KIND_SET_RACK,
             MetadataCommand::SetKafkaAddress { .. } => KIND_SET_KAFKA_ADDRESS,
@@ -331,6 +336,7 @@ impl MetadataCommand {
                 node_state.write(writer);
             }
             MetadataCommand::PlaceGroup(placement) => placement.write(writer),
+            MetadataCommand::CancelMove { group } => group.write(writer),
             MetadataCommand::RemoveNode { node } => node.write(writer),
             MetadataCommand::SetRack { node, rack } => {
                 node.write(writer);
@@ -418,6 +424,7 @@ impl MetadataCommand {
                 node_state: NodeState::read(reader)?,
             },
             KIND_PLACE_GROUP => MetadataCommand::PlaceGroup(PlaceGroup::read(reader)?),
+            KIND_CANCEL_MOVE => MetadataCommand::CancelMove { group: GroupId::read(reader)? },
             KIND_REMOVE_NODE => MetadataCommand::RemoveNode { node: NodeUuid::read(reader)? },
             KIND_SET_RACK => MetadataCommand::SetRack {
                 node: NodeUuid::read(reader)?,

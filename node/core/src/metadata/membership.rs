@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{GroupKind, GroupRecord, MetadataOutcome, MetadataState, Replica, nodes};
+use super::{GroupKind, GroupRecord, MetadataOutcome, MetadataState, Replica, nodes, racks};
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
 use crate::ids::{GroupId, NodeAddress, NodeUuid, RackName};
@@ -26,7 +26,8 @@ pub enum NodeState {
     Removed,
 }
 
-/// Reassigns the replicas of a group to other nodes.
+/// Reassigns the replicas of a group to other nodes. For the metadata group, which is on every
+/// node, it chooses the voters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlaceGroup {
     pub group: GroupId,
@@ -46,7 +47,7 @@ pub enum PlacementError {
     Changed,
     /// The group's previous move has not finished.
     Busy,
-    /// The metadata group is on every node, and can't be moved.
+    /// The metadata's voters can't be chosen below level [`BALANCER`](FeatureLevel::BALANCER).
     Metadata,
     /// A node is listed twice, or does not accept replicas.
     Node,
@@ -139,6 +140,9 @@ fn cancel_moves_from(metadata: &mut MetadataState, node: NodeUuid) {
 }
 
 pub(super) fn place_group(metadata: &mut MetadataState, placement: &PlaceGroup) -> MetadataOutcome {
+    if placement.group == GroupId::METADATA {
+        return racks::set_voters(metadata, placement);
+    }
     match check_placement(metadata, placement) {
         Err(fault) => return MetadataOutcome::NotPlaced { fault },
         Ok(true) => return MetadataOutcome::Placed,
@@ -186,9 +190,6 @@ fn check_placement(
     metadata: &MetadataState,
     placement: &PlaceGroup,
 ) -> Result<bool, PlacementError> {
-    if placement.group == GroupId::METADATA {
-        return Err(PlacementError::Metadata);
-    }
     let group = metadata.groups.get(&placement.group).filter(|group| !group.is_deleted());
     let group = group.ok_or(PlacementError::Changed)?;
     let now: Vec<NodeUuid> = group.replicas.iter().map(|replica| replica.node).collect();

@@ -9,7 +9,8 @@
 //!
 //! - `command`, `topic_commands`, `outcome`: the commands and their results;
 //! - `nodes`, `topics`, `settings`: apply the commands; `membership`: a node's lifecycle;
-//! - `moves`: plans the moves off a node that is being removed;
+//! - `moves`: plans the moves off a node that is being removed; `racks`: spread, and the voters;
+//! - `balancer`: what the cluster moves by itself, and why it waits;
 //! - `levels`: the finalized feature level; `rebalance`: plans an even distribution;
 //! - `listeners`: additional addresses; `placement`: places new groups;
 //! - `erasures`: their progress; `signing_key`: the key of proofs;
@@ -18,6 +19,7 @@
 //! - `snapshot`: the encoding of the state.
 
 mod backup;
+pub mod balancer;
 mod command;
 mod erasures;
 mod levels;
@@ -28,6 +30,7 @@ mod moves;
 mod nodes;
 mod outcome;
 pub mod placement;
+mod racks;
 mod rebalance;
 mod recovery;
 mod restores;
@@ -240,6 +243,7 @@ impl MetadataState {
                 membership::set_node_state(self, *node, *node_state)
             }
             MetadataCommand::PlaceGroup(placement) => membership::place_group(self, placement),
+            MetadataCommand::CancelMove { group } => moves::cancel_move(self, *group),
             MetadataCommand::RemoveNode { node } => membership::remove_node(self, *node),
             MetadataCommand::SetRack { node, rack } => {
                 membership::set_rack(self, *node, rack.as_ref())

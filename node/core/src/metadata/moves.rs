@@ -1,11 +1,13 @@
-//! Plans the replica moves off nodes that are being removed.
+//! Plans the replica moves off nodes that are being removed, and cancels moves.
 //!
 //! The plan is a pure function of the metadata. The metadata leader recomputes it after every
 //! change and proposes the moves, so a new leader continues an interrupted removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GroupRecord, MetadataState, NodeRecord, NodeState, PlaceGroup, nodes};
+use super::{
+    GroupRecord, MetadataOutcome, MetadataState, NodeRecord, NodeState, PlaceGroup, Replica, nodes,
+};
 use crate::ids::{GroupId, NodeUuid, RackName};
 
 /// The move of one replica from one node to another.
@@ -47,6 +49,45 @@ impl MetadataState {
         let moving = |group: &&GroupRecord| group.retiring.iter().any(|old| leaves(old.node));
         self.groups.values().filter(moving).count()
     }
+
+    /// Whether a group has a move that [`CancelMove`](super::MetadataCommand::CancelMove) undoes.
+    #[must_use]
+    pub fn can_cancel_move(&self, group: GroupId) -> bool {
+        !replacements(self, group).is_empty()
+    }
+}
+
+/// Brings the replicas back that a move was to replace, and retires the new ones.
+pub(super) fn cancel_move(metadata: &mut MetadataState, id: GroupId) -> MetadataOutcome {
+    for (old, new) in replacements(metadata, id) {
+        let group = metadata.groups.get_mut(&id).expect("it has a move");
+        group.replicas.iter_mut().filter(|it| **it == new).for_each(|it| *it = old);
+        group.retiring.iter_mut().filter(|it| **it == old).for_each(|it| *it = new);
+    }
+    MetadataOutcome::Placed
+}
+
+/// The old and the new replicas of a group's move. Ids only grow, so the new ones have the highest,
+/// and a cancelled move, whose retiring replicas have them, has none.
+fn replacements(metadata: &MetadataState, id: GroupId) -> Vec<(Replica, Replica)> {
+    let group = metadata.groups.get(&id).filter(|_| id != GroupId::METADATA);
+    let Some(group) = group else { return Vec::new() };
+    let successor = |node| metadata.nodes.get(&node).and_then(|it| it.replaced_by).unwrap_or(node);
+    let has_moved = |old: &&Replica| {
+        metadata.nodes.get(&old.node).is_some_and(NodeRecord::is_member)
+            && group.replicas.iter().all(|replica| replica.node != old.node)
+    };
+    // A replica that replaces a damaged or lost one counts with the id of that one.
+    let first_id = |replica: &Replica| {
+        let lost = group.retiring.iter().filter(|old| successor(old.node) == replica.node);
+        lost.map(|old| old.id).fold(replica.id, Ord::min)
+    };
+    let mut newest = group.replicas.clone();
+    newest.sort_by_key(|replica| std::cmp::Reverse(first_id(replica)));
+    // Of several old replicas on one node, only the last can still be there.
+    let old = group.retiring.iter().filter(has_moved).map(|old| (old.node, *old));
+    let pairs = BTreeMap::from_iter(old).into_values().zip(newest);
+    pairs.filter(|(old, new)| old.id < first_id(new)).collect()
 }
 
 fn moves_from(

@@ -12,6 +12,7 @@ use crate::ids::{GroupId, NodeUuid, ReplicaId};
 use crate::limits::{
     COORDINATORS_MAX, GROUP_RETIRING_MAX, METADATA_VOTERS_MAX, NODE_RECORDS_MAX, NODES_MAX,
 };
+use crate::settings::Settings;
 use crate::zoo::{self, Bug};
 
 impl MetadataState {
@@ -42,6 +43,9 @@ pub(super) fn bootstrap(metadata: &mut MetadataState, bootstrap: &Bootstrap) -> 
         return MetadataOutcome::InvalidBootstrap { fault };
     }
     metadata.level = founding_level(bootstrap).expect("it was checked");
+    if metadata.level >= FeatureLevel::BALANCER {
+        metadata.settings = Settings::of_new_cluster();
+    }
     metadata.cluster_id = Some(bootstrap.cluster_id);
     metadata.coordinators = bootstrap.coordinators;
     let group = GroupRecord {
@@ -155,11 +159,15 @@ pub(super) fn forget_if_unused(metadata: &mut MetadataState, uuid: NodeUuid) {
 
 /// Each member's replica and leader counts, without the metadata group, which all of them hold.
 pub(super) fn loads(metadata: &MetadataState) -> Vec<NodeLoad> {
+    // Older releases place new groups too, and ignore racks.
+    let uses_racks = metadata.level >= FeatureLevel::BALANCER;
+    let racks = Vec::from_iter(metadata.racks().into_iter().filter(|_| uses_racks));
     let mut loads: Vec<NodeLoad> = metadata
         .members()
         .map(|(node, record)| NodeLoad {
             node,
             label: record.label,
+            rack: racks.iter().position(|rack| record.rack.as_ref() == Some(rack)),
             replicas: 0,
             leaders: 0,
             node_state: record.node_state,

@@ -1,8 +1,9 @@
 //! Chooses the nodes and the preferred leader of each new Raft group.
 //!
-//! Placement balances first within the topic, so that its load is spread over all nodes from the
-//! start. It then balances over the cluster, so that single-partition topics don't pile up on one
-//! node. A new empty node therefore gets its fair share of each new topic, not all of it.
+//! A group's replicas are spread evenly over the racks. Within that rule, placement balances first
+//! within the topic, so that its load is spread over all nodes from the start. It then balances
+//! over the cluster, so that single-partition topics don't pile up on one node. A new empty node
+//! therefore gets its fair share of each new topic, not all of it.
 //!
 //! The result is deterministic, because every replica of the metadata group computes it.
 
@@ -19,6 +20,8 @@ pub struct NodeLoad {
     pub node: NodeUuid,
     /// Breaks ties.
     pub label: NodeLabel,
+    /// A number for the node's rack.
+    pub rack: Option<usize>,
     /// Replicas of all groups.
     pub replicas: u32,
     /// The number of groups that have it as preferred leader.
@@ -91,7 +94,12 @@ impl Placement {
             } else if chosen.is_empty() {
                 free.min_by_key(|index| self.nodes[*index].leader_rank())
             } else {
-                free.min_by_key(|index| self.nodes[*index].follower_rank())
+                free.min_by_key(|index| {
+                    let node = &self.nodes[*index];
+                    let racks = chosen.iter().filter_map(|other| self.nodes[*other].load.rack);
+                    let in_its_rack = racks.filter(|rack| Some(*rack) == node.load.rack).count();
+                    (in_its_rack, node.follower_rank())
+                })
             };
             let Some(index) = next else { break };
             let node = &mut self.nodes[index];

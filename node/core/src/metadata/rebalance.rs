@@ -4,16 +4,17 @@
 //! which changes only what it must:
 //!
 //! 1. Add replicas, if a higher replication factor is requested.
-//! 2. Spread each group's replicas over different racks, where possible.
+//! 2. Spread each group's replicas, and the metadata's voters, over the racks.
 //! 3. Even out the replica counts to within one, choosing moves that best even out the bytes too.
 //! 4. Even out the preferred leaders to within one, by reordering replicas only.
 //!
 //! No group ever loses a replica. Planning again after a plan was carried out gives no changes.
+//! `balancer` takes the planner's steps one at a time, and only as far as the nodes have room.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use super::{MetadataState, NodeState, PlaceGroup};
-use crate::ids::{GroupId, NodeLabel, NodeUuid, RackName};
+use crate::ids::{GroupId, NodeLabel, NodeUuid};
 
 /// The planned reassignment of one group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,25 +29,42 @@ impl Change {
     /// The number of new replicas that the change creates.
     #[must_use]
     pub fn replicas_made(&self) -> usize {
-        self.placement.nodes.iter().filter(|node| !self.placement.expected.contains(node)).count()
+        let PlaceGroup { group, expected, nodes, .. } = &self.placement;
+        let is_new = |node: &&NodeUuid| *group != GroupId::METADATA && !expected.contains(node);
+        nodes.iter().filter(is_new).count()
     }
+}
+
+/// What a node can still take.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Room {
+    pub(super) bytes: u64,
+    pub(super) replicas_max: u64,
 }
 
 /// A node's load as the plan so far leaves it.
 #[derive(Debug)]
-struct PlannedNode<'a> {
+struct PlannedNode {
     label: NodeLabel,
-    rack: Option<&'a RackName>,
     leads: bool,
-    replicas: i64,
+    replicas: u64,
     bytes: u64,
+    room: Room,
 }
 
-struct Planner<'a> {
-    nodes: BTreeMap<NodeUuid, PlannedNode<'a>>,
+pub(super) struct Planner<'a> {
+    metadata: &'a MetadataState,
+    /// The nodes that may take replicas.
+    nodes: BTreeMap<NodeUuid, PlannedNode>,
     /// The planned nodes of each group that may be changed now.
     groups: BTreeMap<GroupId, Vec<NodeUuid>>,
     bytes: BTreeMap<GroupId, u64>,
+    /// Planning ends when this is 0. Each move, and each chain of leaders, takes one.
+    changes_left: usize,
+}
+
+impl Room {
+    pub(super) const UNLIMITED: Room = Room { bytes: u64::MAX, replicas_max: u64::MAX };
 }
 
 /// Plans the changes that balance the cluster. `serves` selects the nodes that can take a replica
@@ -59,39 +77,35 @@ pub fn rebalance(
     serves: impl Fn(NodeUuid) -> bool,
     bytes: impl Fn(GroupId) -> u64,
 ) -> Vec<Change> {
-    let mut planner = Planner::new(metadata, serves, bytes);
+    let room = |node| serves(node).then_some(Room::UNLIMITED);
+    let mut planner = Planner::new(metadata, room, bytes);
     planner.raise(replication);
     planner.spread_over_racks();
-    planner.even_replicas();
+    planner.even_replicas(|_| 1);
     planner.even_leaders();
-    let changes = planner.groups.into_iter().filter_map(|(group, nodes)| {
-        let now = metadata.groups().get(&group)?;
-        let expected: Vec<NodeUuid> = now.replicas.iter().map(|replica| replica.node).collect();
-        let bytes = planner.bytes.get(&group).copied().unwrap_or(0);
-        let placement = PlaceGroup { group, expected, nodes, removal_of: None };
-        (placement.expected != placement.nodes).then_some(Change { placement, bytes })
-    });
-    changes.collect()
+    let voters = metadata.better_voters(&serves, |_| false);
+    let voters = voters.map(|placement| Change { placement, bytes: 0 });
+    voters.into_iter().chain(planner.changes()).collect()
 }
 
 impl<'a> Planner<'a> {
-    fn new(
+    /// `room` is `None` for a node that can take no replica now.
+    pub(super) fn new(
         metadata: &'a MetadataState,
-        serves: impl Fn(NodeUuid) -> bool,
+        room: impl Fn(NodeUuid) -> Option<Room>,
         bytes: impl Fn(GroupId) -> u64,
     ) -> Planner<'a> {
-        let stays = |node_state| matches!(node_state, NodeState::Active | NodeState::Drained);
-        let members =
-            metadata.members().filter(|(node, record)| stays(record.node_state) && serves(*node));
-        let planned_node = |(node, record): (NodeUuid, &'a super::NodeRecord)| {
-            let rack = record.rack.as_ref();
+        let nodes = metadata.members().filter_map(|(node, record)| {
+            let room = room(node).filter(|_| record.node_state != NodeState::Removing)?;
             let leads = record.node_state.takes_leaderships();
-            (node, PlannedNode { label: record.label, rack, leads, replicas: 0, bytes: 0 })
-        };
+            Some((node, PlannedNode { label: record.label, leads, replicas: 0, bytes: 0, room }))
+        });
         let mut planner = Planner {
-            nodes: members.map(planned_node).collect(),
+            metadata,
+            nodes: nodes.collect(),
             groups: BTreeMap::new(),
             bytes: BTreeMap::new(),
+            changes_left: usize::MAX,
         };
         for (id, group) in metadata.groups() {
             if *id == GroupId::METADATA || group.is_deleted() {
@@ -114,6 +128,24 @@ impl<'a> Planner<'a> {
         planner
     }
 
+    /// Plans at most `changes` changes, and only for these groups.
+    pub(super) fn limit(&mut self, changes: usize, may_change: impl Fn(GroupId) -> bool) {
+        self.changes_left = changes;
+        self.groups.retain(|group, _| may_change(*group));
+    }
+
+    pub(super) fn changes(self) -> Vec<Change> {
+        let changes = self.groups.iter().filter_map(|(group, nodes)| {
+            let now = self.metadata.groups().get(group)?.replicas.iter().map(|it| it.node);
+            now.clone().ne(nodes.iter().copied()).then(|| {
+                let (group, expected, nodes) = (*group, now.collect(), nodes.clone());
+                let placement = PlaceGroup { group, expected, nodes, removal_of: None };
+                Change { placement, bytes: self.size(group) }
+            })
+        });
+        changes.collect()
+    }
+
     fn size(&self, group: GroupId) -> u64 {
         self.bytes.get(&group).copied().unwrap_or(0)
     }
@@ -123,6 +155,7 @@ impl<'a> Planner<'a> {
         if let Some(load) = self.nodes.get_mut(&node) {
             load.replicas += 1;
             load.bytes = load.bytes.saturating_add(size);
+            load.room.bytes = load.room.bytes.saturating_sub(size);
         }
     }
 
@@ -134,25 +167,24 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn rack_of(&self, node: NodeUuid) -> Option<&'a RackName> {
-        self.nodes.get(&node).and_then(|load| load.rack)
+    fn fits(&self, group: GroupId, node: &PlannedNode) -> bool {
+        self.size(group) < node.room.bytes && node.replicas < node.room.replicas_max
     }
 
-    /// The number of failure domains among `nodes`. A node without a rack is a domain of its own.
-    fn spread(&self, nodes: &[NodeUuid]) -> usize {
-        let racks: BTreeSet<&RackName> =
-            nodes.iter().filter_map(|node| self.rack_of(*node)).collect();
-        racks.len() + nodes.iter().filter(|node| self.rack_of(**node).is_none()).count()
+    /// How many of a group's replicas, other than that on `without`, are in the rack of `node`.
+    fn in_rack(&self, node: NodeUuid, nodes: &[NodeUuid], without: Option<NodeUuid>) -> usize {
+        self.metadata.in_rack(node, nodes) - self.metadata.in_rack(node, without.as_slice())
     }
 
     /// The best node for a new replica of a group, optionally as the replacement of `without`.
-    fn best_for(&self, nodes: &[NodeUuid], without: Option<NodeUuid>) -> Option<NodeUuid> {
-        let stay: Vec<NodeUuid> =
-            nodes.iter().copied().filter(|node| Some(*node) != without).collect();
-        let free = self.nodes.iter().filter(|(node, _)| !nodes.contains(node));
-        let rank = |(node, load): &(&NodeUuid, &PlannedNode<'_>)| {
-            let more = [&stay[..], &[**node]].concat();
-            (std::cmp::Reverse(self.spread(&more)), load.replicas, load.bytes, load.label)
+    fn best_for(&self, group: GroupId, without: Option<NodeUuid>) -> Option<NodeUuid> {
+        let nodes = &self.groups[&group];
+        let free = self
+            .nodes
+            .iter()
+            .filter(|(node, load)| !nodes.contains(node) && self.fits(group, load));
+        let rank = |(node, load): &(&NodeUuid, &PlannedNode)| {
+            (self.in_rack(**node, nodes, without), load.replicas, load.bytes, load.label)
         };
         free.min_by_key(rank).map(|(node, _)| *node)
     }
@@ -162,7 +194,7 @@ impl<'a> Planner<'a> {
         for group in groups {
             let before = self.groups[&group].len();
             while self.groups[&group].len() < replication.min(self.nodes.len()) {
-                let Some(node) = self.best_for(&self.groups[&group], None) else { break };
+                let Some(node) = self.best_for(group, None) else { break };
                 self.add_replica(node, group);
                 self.groups.entry(group).or_default().push(node);
             }
@@ -178,6 +210,7 @@ impl<'a> Planner<'a> {
     }
 
     fn swap(&mut self, group: GroupId, from: NodeUuid, to: NodeUuid) {
+        self.changes_left = self.changes_left.saturating_sub(1);
         self.remove_replica(from, group);
         self.add_replica(to, group);
         for node in self.groups.entry(group).or_default() {
@@ -187,51 +220,77 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn spread_over_racks(&mut self) {
-        let groups: Vec<GroupId> = self.groups.keys().copied().collect();
-        for group in groups {
-            loop {
-                let nodes = &self.groups[&group];
-                let now = self.spread(nodes);
-                let shared = nodes.iter().filter(|node| {
-                    let rack = self.rack_of(**node);
-                    let same = nodes.iter().filter(|other| self.rack_of(**other) == rack).count();
-                    rack.is_some() && same > 1
-                });
-                // Of the replicas that share a rack, move the one on the most loaded node.
-                let from = shared.max_by_key(|node| {
-                    self.nodes.get(*node).map(|load| (load.replicas, load.bytes, load.label))
-                });
-                let Some(from) = from.copied() else { break };
-                let Some(to) = self.best_for(nodes, Some(from)) else { break };
-                let then: Vec<NodeUuid> =
-                    nodes.iter().map(|node| if *node == from { to } else { *node }).collect();
-                if self.spread(&then) <= now {
-                    break;
+    /// Replaces the replicas on dead nodes.
+    pub(super) fn replace(&mut self, is_dead: impl Fn(NodeUuid) -> bool) {
+        for (group, nodes) in self.groups.clone() {
+            for from in nodes.into_iter().filter(|node| is_dead(*node)) {
+                if self.changes_left > 0
+                    && let Some(to) = self.best_for(group, Some(from))
+                {
+                    self.swap(group, from, to);
                 }
+            }
+        }
+    }
+
+    /// Moves the largest replica of at least `bytes_min` away that racks and room allow.
+    pub(super) fn relieve(&mut self, from: NodeUuid, bytes_min: u64) {
+        let held = self.groups.iter().filter(|(_, nodes)| nodes.contains(&from));
+        let moves = held.filter_map(|(group, nodes)| {
+            let to = self.best_for(*group, Some(from))?;
+            self.keeps_racks(nodes, from, to).then(|| (self.size(*group), *group, to))
+        });
+        if let Some((_, group, to)) = moves.max().filter(|(bytes, ..)| *bytes >= bytes_min) {
+            self.swap(group, from, to);
+        }
+    }
+
+    pub(super) fn spread_over_racks(&mut self) {
+        for group in Vec::from_iter(self.groups.keys().copied()) {
+            while self.changes_left > 0
+                && let Some((from, to)) = self.next_rack_swap(group)
+            {
                 self.swap(group, from, to);
             }
         }
     }
 
-    fn even_replicas(&mut self) {
-        while let Some((group, from, to)) = self.next_swap() {
+    /// A move from the most loaded node of the group's fullest rack to a rack that has fewer.
+    fn next_rack_swap(&self, group: GroupId) -> Option<(NodeUuid, NodeUuid)> {
+        let nodes = &self.groups[&group];
+        let ranked = nodes.iter().filter_map(|node| {
+            let (load, others) = (self.nodes.get(node)?, self.in_rack(*node, nodes, Some(*node)));
+            (others > 0).then_some((others, load.replicas, load.bytes, load.label, *node))
+        });
+        let (others, .., from) = ranked.max()?;
+        let to = self.best_for(group, Some(from))?;
+        (self.in_rack(to, nodes, Some(from)) < others).then_some((from, to))
+    }
+
+    /// `tolerance` is by how many replicas, at least 1, a node of this many may exceed another.
+    pub(super) fn even_replicas(&mut self, tolerance: fn(u64) -> u64) {
+        while self.changes_left > 0
+            && let Some((group, from, to)) = self.next_swap(tolerance)
+        {
             self.swap(group, from, to);
         }
     }
 
     /// The next move from the most to the least loaded node that racks allow. Each move narrows the
     /// gap between two nodes, so the loop terminates.
-    fn next_swap(&self) -> Option<(GroupId, NodeUuid, NodeUuid)> {
-        let mut order: Vec<(&NodeUuid, &PlannedNode<'_>)> = self.nodes.iter().collect();
+    fn next_swap(&self, tolerance: fn(u64) -> u64) -> Option<(GroupId, NodeUuid, NodeUuid)> {
+        let mut order: Vec<(&NodeUuid, &PlannedNode)> = self.nodes.iter().collect();
         order.sort_by_key(|(_, load)| (load.replicas, load.bytes, load.label));
         for (from, full) in order.iter().rev() {
             for (to, empty) in &order {
-                if full.replicas - empty.replicas <= 1 {
+                if full.replicas <= empty.replicas + tolerance(full.replicas) {
                     break;
                 }
-                let movable = self.groups.iter().filter(|(_, nodes)| {
-                    nodes.contains(from) && !nodes.contains(to) && self.keeps_racks(nodes, from, to)
+                let movable = self.groups.iter().filter(|(group, nodes)| {
+                    nodes.contains(from)
+                        && !nodes.contains(to)
+                        && self.fits(**group, empty)
+                        && self.keeps_racks(nodes, **from, **to)
                 });
                 // The difference in bytes between the two nodes after the move.
                 let apart = |group: &GroupId| {
@@ -248,17 +307,18 @@ impl<'a> Planner<'a> {
         None
     }
 
-    fn keeps_racks(&self, nodes: &[NodeUuid], from: &NodeUuid, to: &NodeUuid) -> bool {
-        let then: Vec<NodeUuid> =
-            nodes.iter().map(|node| if node == from { *to } else { *node }).collect();
-        self.spread(&then) >= self.spread(nodes)
+    fn keeps_racks(&self, nodes: &[NodeUuid], from: NodeUuid, to: NodeUuid) -> bool {
+        self.in_rack(to, nodes, Some(from)) <= self.in_rack(from, nodes, Some(from))
     }
 
     /// Evens out preferred leaders by reordering replicas, along chains of groups from nodes that
     /// lead many to nodes that lead few.
-    fn even_leaders(&mut self) {
+    pub(super) fn even_leaders(&mut self) {
         self.move_leaders_off_ineligible_nodes();
-        while let Some(chain) = self.next_chain() {
+        while self.changes_left > 0
+            && let Some(chain) = self.next_chain()
+        {
+            self.changes_left -= 1;
             for (group, to) in chain {
                 self.set_leader(group, to);
             }

@@ -144,6 +144,15 @@ pub(super) const BACKUP_INTERVAL: Definition = stored("backup.interval.ms", "200
     .effect("How often the backup takes what is new.");
 pub(super) const BACKUP_WINDOW: Definition =
     stored("backup.window.ms", "604800000", Long(1_000)).effect("How far back a restore can go.");
+/// A new cluster sets `all`; the default is for those of earlier releases.
+pub(super) const BALANCE: Definition =
+    stored("balance", "leaders", Word(&["off", "leaders", "all"]))
+        .effect("What the cluster moves by itself: nothing, leaderships, or also replicas.");
+pub(super) const BALANCE_DELAY: Definition = stored("balance.delay.ms", "20000", Long(100))
+    .effect("How long a node must be up, and an imbalance last, before anything is moved.");
+pub(super) const BALANCE_DEAD_AFTER: Definition =
+    stored("balance.dead.after.ms", "1800000", Long(1_000))
+        .effect("How long a node may be down before its replicas are replaced.");
 
 const _: () = assert!(TOPIC_PARTITIONS_MAX == 4_096);
 
@@ -162,6 +171,9 @@ pub(super) const CLUSTER: &[Definition] = &[
     OBJECT_STORE,
     BACKUP_INTERVAL,
     BACKUP_WINDOW,
+    BALANCE,
+    BALANCE_DELAY,
+    BALANCE_DEAD_AFTER,
 ];
 
 /// The broker settings that Kafka's tools change at run time. Listeners, certificates and

@@ -16,10 +16,10 @@ use std::sync::Arc;
 
 pub(crate) use self::catalog::TIMESTAMP_DIFFERENCE;
 use self::catalog::{
-    AUTO_CREATE_TOPICS, BACKUP_INTERVAL, BACKUP_WINDOW, CLUSTER, ERASE_WITHIN, GROUP,
-    GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT, LATENCY_MODE, NODE, OBJECT_STORE,
-    OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY, SCRUB_INTERVAL, SCRUB_RATE, SQL_ADDRESS,
-    TRANSACTION_TIMEOUT,
+    AUTO_CREATE_TOPICS, BACKUP_INTERVAL, BACKUP_WINDOW, BALANCE, BALANCE_DEAD_AFTER, BALANCE_DELAY,
+    CLUSTER, ERASE_WITHIN, GROUP, GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT, LATENCY_MODE,
+    NODE, OBJECT_STORE, OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY, SCRUB_INTERVAL, SCRUB_RATE,
+    SQL_ADDRESS, TRANSACTION_TIMEOUT,
 };
 pub use self::catalog::{REMOVED_IN_KAFKA_4, TOPIC};
 pub use self::definition::{Definition, Edit, EditKind, Source, Values};
@@ -85,6 +85,12 @@ impl Overrides {
     pub fn with_object_store(mut self, url: Option<&str>) -> Overrides {
         self.set(OBJECT_STORE.name, url.map(str::to_owned));
         self
+    }
+
+    /// Whether these settings of the cluster let it move replicas by itself.
+    #[must_use]
+    pub fn balances_replicas(&self) -> bool {
+        self.get(BALANCE.name) == Some("all")
     }
 
     /// Names and values, ascending by name.
@@ -179,6 +185,35 @@ impl fmt::Display for Scope {
 }
 
 impl Settings {
+    /// The settings with which a cluster is formed, from level
+    /// [`BALANCER`](crate::features::FeatureLevel::BALANCER) on.
+    pub(crate) fn of_new_cluster() -> Settings {
+        let mut overrides = Overrides::default();
+        overrides.set(BALANCE.name, Some("all".to_owned()));
+        Settings(Arc::new([(Scope::Cluster, overrides)].into()))
+    }
+
+    /// Whether leaderships return to their preferred nodes by themselves.
+    #[must_use]
+    pub fn balances_leaders(&self) -> bool {
+        self.get(&Scope::Cluster, BALANCE.name) != Some("off")
+    }
+
+    #[must_use]
+    pub fn balances_replicas(&self) -> bool {
+        self.0.get(&Scope::Cluster).is_some_and(Overrides::balances_replicas)
+    }
+
+    #[must_use]
+    pub fn balance_delay_ms(&self) -> u64 {
+        self.long(&BALANCE_DELAY)
+    }
+
+    #[must_use]
+    pub fn balance_dead_after_ms(&self) -> u64 {
+        self.long(&BALANCE_DEAD_AFTER)
+    }
+
     /// Whether a Kafka client creates a topic by asking for its metadata.
     #[must_use]
     pub fn auto_create_topics(&self) -> bool {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test stops at the first surprise")]
 
+mod balancer;
 mod classic_groups;
 mod formats;
 mod golden;

@@ -11,6 +11,7 @@ fn idle_nodes(count: u64) -> Vec<NodeLoad> {
     let idle = |number: u64| NodeLoad {
         node: NodeUuid(Uuid::from_u64_pair(1, number)),
         label: NodeLabel(number),
+        rack: None,
         replicas: 0,
         leaders: 0,
         node_state: NodeState::Active,

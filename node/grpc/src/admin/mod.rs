@@ -371,6 +371,15 @@ impl Admin for AdminService {
         run_cluster_action(&request, ctx.unless_stopped(moved).boxed()).await
     }
 
+    async fn cancel_move(
+        &self,
+        request: Request<v1::CancelMoveRequest>,
+    ) -> Result<Response<v1::CancelMoveResponse>, Status> {
+        let ctx = context_of(&request);
+        let cancelled = rebalance::cancel_move(&ctx, request.get_ref());
+        run_cluster_action(&request, ctx.unless_stopped(cancelled).boxed()).await
+    }
+
     async fn list_moves(
         &self,
         request: Request<v1::ListMovesRequest>,

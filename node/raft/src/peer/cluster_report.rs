@@ -22,6 +22,7 @@ pub fn write(report: &NodeReport) -> pb::SurveyResponse {
     });
     pb::SurveyResponse {
         disk_free_bytes: report.disk_free_bytes,
+        disk_total_bytes: report.disk_total_bytes,
         disk_reserve_bytes: report.disk_reserve_bytes,
         sync_p99_us: report.sync_p99_us,
         unreachable: report.unreachable.iter().map(|node| Bytes::from(*node)).collect(),
@@ -75,6 +76,7 @@ pub fn read(response: pb::SurveyResponse) -> Option<NodeReport> {
     }
     Some(NodeReport {
         disk_free_bytes: response.disk_free_bytes,
+        disk_total_bytes: response.disk_total_bytes,
         disk_reserve_bytes: response.disk_reserve_bytes,
         sync_p99_us: response.sync_p99_us,
         clock_skew_ms: None,
@@ -127,6 +129,7 @@ mod tests {
         };
         let report = NodeReport {
             disk_free_bytes: Some(1),
+            disk_total_bytes: Some(9),
             disk_reserve_bytes: 2,
             sync_p99_us: None,
             unreachable_targets_us: [("orders".to_owned(), 7_000)].into(),

@@ -7,10 +7,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use node_cluster::CatchUp;
+use node_core::cluster_report::group_name;
 use node_core::features::FeatureLevel;
 use node_core::ids::{ClusterId, GroupId, NodeUuid, ReplicaId};
 use node_core::limits::NODES_MAX;
-use node_core::metadata::{MetadataCommand, MetadataOutcome, RegisterNode};
+use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState, RegisterNode};
 use quipu_proto::peer::v1 as pb;
 use tokio::time::Instant;
 
@@ -78,7 +80,8 @@ impl ClusterBootstrap {
     /// before it had any metadata, or where its peers are after all nodes have moved.
     async fn rediscover_peers(&self, cluster_node: &ClusterNode) -> Result<(), BootstrapError> {
         let mut readiness = self.readiness.subscribe();
-        while *readiness.borrow_and_update() != Readiness::Ready {
+        let serves = |readiness: &Readiness| !matches!(readiness, Readiness::NotReady(_));
+        while !serves(&readiness.borrow_and_update()) {
             let hellos = self.node_ctx.config.join.iter().map(|address| async {
                 let link = self.node_ctx.peers.link_to(&address.to_string());
                 let hello = link.hello(limits::HELLO_TIMEOUT).await;
@@ -118,7 +121,7 @@ impl ClusterBootstrap {
                 }
             }
             self.set_join_errors(join_errors);
-            let ready = readiness.wait_for(|readiness| *readiness == Readiness::Ready);
+            let ready = readiness.wait_for(serves);
             drop(tokio::time::timeout(limits::JOIN_RETRY, ready).await);
         }
         Ok(())
@@ -359,9 +362,8 @@ impl ClusterBootstrap {
                 let fresh = cluster_node
                     .fresh_metadata(Instant::now() + limits::READINESS_CHECK_TIMEOUT)
                     .await;
-                if fresh.is_ok_and(|metadata| metadata.cluster_id().is_some()) {
-                    self.readiness.send_replace(Readiness::Ready);
-                    return;
+                if let Some(metadata) = fresh.ok().filter(|it| it.cluster_id().is_some()) {
+                    return self.announce_catching_up(cluster_node, &metadata).await;
                 }
             }
             let why = self.waits_for(cluster_node.as_deref());
@@ -381,10 +383,26 @@ impl ClusterBootstrap {
         }
     }
 
-    /// Why the node is not ready; `None` if it is ready.
+    async fn announce_catching_up(&self, cluster_node: &ClusterNode, metadata: &MetadataState) {
+        let mut catch_up = CatchUp::new(cluster_node, metadata);
+        loop {
+            let why = {
+                let mut behind = catch_up.behind(cluster_node);
+                let count = behind.len();
+                let Some(first) = behind.next().map(|id| group_name(metadata, id)) else { break };
+                format!("{count} of its replicas have not caught up, such as {first}")
+            };
+            self.readiness.send_replace(Readiness::CatchingUp(why));
+            let scan = cluster_node.registry().scan_pause(limits::URGENT_SCAN_PAUSE_PER_GROUP);
+            tokio::time::sleep(scan.max(limits::CATCH_UP_POLL)).await;
+        }
+        self.readiness.send_replace(Readiness::Ready);
+    }
+
+    /// Why the node does not serve; `None` if it does, even while it catches up.
     pub fn not_ready(&self) -> Option<String> {
         match &*self.readiness.borrow() {
-            Readiness::Ready => None,
+            Readiness::Ready | Readiness::CatchingUp(_) => None,
             Readiness::NotReady(why) => Some(why.to_string()),
         }
     }

@@ -114,6 +114,7 @@ pub async fn of_node(
     concerns.extend(crate::transactions::concerns(cluster_node));
     concerns.extend(crate::integrity::concerns(cluster_node));
     concerns.extend(crate::backup::concerns(cluster_node));
+    concerns.extend(cluster_node.balancer_concerns());
     pb::InspectAccessResponse { node_id: cluster_node.label().0, concerns }
 }
 

@@ -1,4 +1,4 @@
-//! Plans a rebalance, and starts and lists replica moves.
+//! Plans a rebalance, and starts, cancels and lists replica moves.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::RequestContext;
 use crate::error::ApiError;
-use crate::replicas::{self, Reassignment, is_moving, label, nodes};
+use crate::replicas::{self, Reassignment, label, nodes};
 use crate::{names, route};
 use node_runtime::limits;
 
@@ -34,7 +34,7 @@ pub async fn plan(
     let changes = rebalance(&metadata, replication, serves, |group| cluster_report.bytes_of(group));
     let leaders = leader_moves(&metadata, &cluster_report, &changes);
     let under_way =
-        metadata.groups().iter().filter(|(id, group)| is_moving(&cluster_report, **id, group));
+        metadata.groups().iter().filter(|(id, group)| cluster_report.is_moving(**id, group));
     Ok(v1::PlanRebalanceResponse {
         changes: changes.iter().map(|change| change_message(&metadata, change)).collect(),
         leaders,
@@ -66,7 +66,7 @@ fn leader_moves(
         **id != GroupId::METADATA
             && !group.is_deleted()
             && !changed.contains(*id)
-            && !is_moving(cluster_report, **id, group)
+            && !cluster_report.is_moving(**id, group)
     });
     let moves = stay.filter_map(|(id, group)| {
         let wanted = group.preferred_leader()?.node;
@@ -111,6 +111,16 @@ pub async fn move_replicas(
     let deadline = Instant::now() + limits::CALL_WITHIN;
     replicas::reassign(&node, &name, &request.nodes, deadline).await?;
     Ok(v1::MoveReplicasResponse {})
+}
+
+pub async fn cancel_move(
+    ctx: &RequestContext,
+    request: &v1::CancelMoveRequest,
+) -> Result<v1::CancelMoveResponse, ApiError> {
+    let name = names::partition(&request.topic, request.partition)?;
+    let deadline = Instant::now() + limits::CALL_WITHIN;
+    let cancelled = replicas::cancel_move(&ctx.local_node()?, &name, deadline).await?;
+    Ok(v1::CancelMoveResponse { cancelled })
 }
 
 pub async fn list_moves(ctx: &RequestContext) -> Result<v1::ListMovesResponse, ApiError> {

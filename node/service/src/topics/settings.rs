@@ -305,6 +305,12 @@ fn plan_scope(
     if overrides.has_transaction_timeout() && metadata.level() < FeatureLevel::TRANSACTION_LIMITS {
         return Err(ApiError::level_too_low(FeatureLevel::TRANSACTION_LIMITS));
     }
+    if overrides.balances_replicas()
+        && !expected.balances_replicas()
+        && metadata.level() < FeatureLevel::BALANCER
+    {
+        return Err(ApiError::level_too_low(FeatureLevel::BALANCER));
+    }
     let is_changed = overrides != expected;
     let configure = Configure { scope: scope.clone(), expected, overrides };
     Ok(is_changed.then_some(MetadataCommand::Configure(configure)))

@@ -124,7 +124,7 @@ impl Checker<'_> {
 
     /// The voter sets in which a group needs a majority. The leader knows the current one. Without
     /// a leader, a pending move may not have started, so the voters before the move count too.
-    fn voter_sets(&self, id: GroupId, group: &GroupRecord) -> Vec<Vec<NodeUuid>> {
+    pub(super) fn voter_sets(&self, id: GroupId, group: &GroupRecord) -> Vec<Vec<NodeUuid>> {
         if let Some((_, lead)) = self.cluster_report.lead(id) {
             let voters = lead.members.values().filter(|member| member.voter);
             return vec![voters.map(|member| member.node).collect()];
@@ -285,8 +285,8 @@ impl Checker<'_> {
         }
     }
 
-    /// Reports uneven leadership. Leaders move away from stopped nodes, and never move back on
-    /// their own.
+    /// Reports uneven leadership. Leaders move away from stopped nodes, and with `balance=off`
+    /// they never move back.
     pub(super) fn check_leaders(&self, found: &mut Vec<Finding>) {
         let mut led: BTreeMap<NodeUuid, usize> = BTreeMap::new();
         for (node, record) in self.metadata.members() {

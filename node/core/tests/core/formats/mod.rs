@@ -9,7 +9,7 @@ mod access;
 mod backup;
 mod blocks;
 mod events;
-mod files;
+pub(crate) mod files;
 mod groups;
 mod keys;
 mod order;
