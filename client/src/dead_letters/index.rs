@@ -308,6 +308,13 @@ impl Index {
         self.known().by_origin.values().filter(|entry| entry.status == status).count()
     }
 
+    /// The failed letters, and those that wait behind them or for a retry.
+    #[must_use]
+    pub fn counts(&self) -> (usize, usize) {
+        let waiting = self.count(DeadLetterStatus::Waiting) + self.count(DeadLetterStatus::Retry);
+        (self.count(DeadLetterStatus::Failed), waiting)
+    }
+
     /// Marks that a member begins to work on partitions, at these offsets.
     pub async fn begin(&self, starts: &[(TopicPartition, u64)]) -> Vec<Begun> {
         let begun = |(partition, offset): &(TopicPartition, u64)| {

@@ -54,6 +54,16 @@ pub(crate) struct Checkpoint {
     /// The input's number of partitions, which decides the task that has a key's state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) input_partitions: Option<u32>,
+    /// When, by the runner's clock, the earliest timer fires if no further event comes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) next_due_ms: Option<i64>,
+}
+
+/// The state of a webhook's circuit breaker. Its key is `.circuit/RULE`.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Circuit {
+    /// It counts as open until then, so a runner that dies leaves no open circuit behind.
+    pub(crate) open_until_ms: i64,
 }
 
 /// Where a task goes on in a partition.
@@ -202,6 +212,10 @@ async fn has_runners(client: &Client, rules: &Rules) -> Result<bool, GroupError>
 
 pub(crate) fn task_key(rule: &Rule, number: u32) -> String {
     format!("{}/{number}", rule.name)
+}
+
+pub(crate) fn circuit_key(rule: &str) -> String {
+    format!(".circuit/{rule}")
 }
 
 fn offset_key(topic_id: &str, partition: u32) -> String {

@@ -10,7 +10,7 @@ use quipu_client::{AdminError, Client, Code, ErrorCode};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::checkpoint::{Checkpoint, Versioned};
+use crate::checkpoint::{Checkpoint, Circuit, Versioned, circuit_key};
 use crate::engine::Counts;
 use crate::error::RunError;
 use crate::file::RULES_MAX;
@@ -55,6 +55,23 @@ struct Figures {
     counts: Option<Counts>,
     #[serde(skip)]
     offset_sum: u64,
+    #[serde(skip)]
+    next_due_ms: Option<i64>,
+    /// `None` unless the rule is a webhook.
+    #[serde(skip)]
+    open_until_ms: Option<i64>,
+}
+
+/// Whether a rule does its work.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RuleStatus {
+    /// The rule's name in its file.
+    pub name: String,
+    /// How long ago its earliest deadline or window should have ended; zero if none is late.
+    pub overdue: Duration,
+    /// `None` unless the rule is a webhook.
+    pub is_circuit_open: Option<bool>,
 }
 
 impl Flow {
@@ -108,6 +125,28 @@ impl Flow {
             });
         }
         Ok(())
+    }
+
+    /// The status of each of the rules of this name, at the time `now_ms` since 1970.
+    ///
+    /// # Errors
+    /// If the cluster does not answer.
+    pub async fn status(
+        &self,
+        client: &Client,
+        name: &str,
+        now_ms: i64,
+    ) -> Result<Vec<RuleStatus>, RunError> {
+        let figures = self.sample(client, &tasks_topic(name)).await?;
+        let status = self.rules.iter().zip(figures).map(|(step, figures)| {
+            let late_ms = figures.next_due_ms.map_or(0, |due_ms| now_ms.saturating_sub(due_ms));
+            RuleStatus {
+                name: step.name.clone(),
+                overdue: Duration::from_millis(late_ms.try_into().unwrap_or(0)),
+                is_circuit_open: figures.open_until_ms.map(|until_ms| now_ms < until_ms),
+            }
+        });
+        Ok(status.collect())
     }
 
     /// The figures of each rule, without rates.
@@ -184,9 +223,15 @@ impl Step {
             counts: (self.kind != "webhook").then(Counts::default),
             ..Figures::default()
         };
+        if self.kind == "webhook" {
+            let (_, stored) =
+                Versioned::read(client, topic.to_owned(), circuit_key(&self.name)).await?;
+            figures.open_until_ms = Some(stored.map_or(0, |it: Circuit| it.open_until_ms));
+        }
         for key in keys {
             let (_, stored) = Versioned::read(client, topic.to_owned(), key).await?;
-            let Checkpoint { progress, keys, .. } = stored.unwrap_or_default();
+            let Checkpoint { progress, keys, next_due_ms, .. } = stored.unwrap_or_default();
+            figures.next_due_ms = figures.next_due_ms.into_iter().chain(next_due_ms).min();
             figures.keys = figures.keys.saturating_add(keys);
             figures.counts.get_or_insert_default().add(&progress.counts);
         }

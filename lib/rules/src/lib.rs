@@ -34,7 +34,7 @@ mod windows;
 pub use dry_run::{DryRun, History};
 pub use engine::Counts;
 pub use error::{FileError, RunError};
-pub use flow::Flow;
+pub use flow::{Flow, RuleStatus};
 pub use rule::Rules;
 pub use runner::{RunOptions, run};
 pub use successor::successor;

@@ -6,7 +6,7 @@ use futures::FutureExt as _;
 use node_core::ids::{TopicId, TopicName};
 use parking_lot::Mutex;
 use quipu_client::letter_index::{Index, STALE_AFTER};
-use quipu_client::{DeadLetter, DeadLetterStatus, DeadLetters};
+use quipu_client::{Client, DeadLetter, DeadLetterStatus, DeadLetters};
 use tokio::time::Instant;
 
 use crate::error::Converted as _;
@@ -33,6 +33,19 @@ pub enum LetterAction {
 }
 
 impl LetterIndexes {
+    /// The index of a group's letters, refreshed with the login of `client`.
+    pub(crate) async fn refreshed(
+        &self,
+        id: TopicId,
+        topic: DeadLetters,
+        client: &Client,
+    ) -> ApiResult<Index> {
+        let index = self.get(id, topic).with_client(client);
+        let refreshed = index.refresh().boxed().await;
+        self.shrink();
+        refreshed.converted().map(|()| index)
+    }
+
     fn get(&self, id: TopicId, topic: DeadLetters) -> Index {
         let mut indexes = self.0.lock();
         let new = || (Index::new(topic, INDEXES_BYTES_MAX), Instant::now());
@@ -73,12 +86,18 @@ impl Session {
         if topic.partition_count() > 1 {
             return Err(ApiError::invalid(format!("{name} must have one partition")));
         }
-        let indexes = &self.gateway.letters;
-        let cached = indexes.get(topic.record().id, self.node_client().dead_letters(group));
-        let index = cached.with_client(&self.client);
-        let refreshed = index.refresh().boxed().await;
-        indexes.shrink();
-        refreshed.converted().map(|()| index)
+        let letters = self.node_client().dead_letters(group);
+        self.gateway.letters.refreshed(topic.record().id, letters, &self.client).await
+    }
+
+    /// As [`Session::letter_index`], but a caller who may not read the letters is not refused.
+    pub async fn letters_if_any(&self, group: &str) -> Option<Index> {
+        let name = names::topic(&format!("{group}{}", DeadLetters::TOPIC_SUFFIX)).ok()?;
+        let exists = self.ctx.local_node().ok()?.metadata().topics().contains_key(&name);
+        if !exists || !self.ctx.may(Operation::Read, access::topic(&name)).ok()? {
+            return None;
+        }
+        self.letter_index(group).await.ok()
     }
 
     /// Decodes the events of letters. An event of a topic that the caller may not read is `None`.

@@ -10,6 +10,7 @@
 //! - `member`: consumes in a group, without state on this node.
 //! - `letters`: a group's dead letters; `handler` keeps them for a member.
 //! - `queries`: get, trace, state, history and diff; `event` decodes what they return.
+//! - `monitoring`: the health of handlers and rules, and the metrics of the whole cluster.
 //! - `rules`: their flow; `sql`: passes statements to `quipu-sql`.
 
 mod append;
@@ -20,6 +21,7 @@ mod event;
 mod handler;
 mod letters;
 mod member;
+mod monitoring;
 mod ordered;
 mod queries;
 mod reader;

@@ -20,6 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::cursor::TopicIdentity;
 use crate::error::Converted as _;
 use crate::letters::LetterIndexes;
+use crate::monitoring::MetricsCache;
 use crate::watermarks::Watermarks;
 use node_runtime::config::Security;
 use node_runtime::env::{self, Certified, ConnectionInfo, Listener, Network, Socket};
@@ -37,13 +38,14 @@ pub struct Gateway {
     connector: Connector,
     own_address: String,
     serve_command: ServeCommand,
-    /// Has every permission, so nothing that it reads may reach a caller.
+    /// Has every permission, so no record that it reads may reach a caller.
     client: OnceCell<Client>,
     /// Each topic as it was when the client's cache of it was last refreshed, and the permits
     /// for its pages.
     topics: Mutex<BTreeMap<TopicName, (TopicRecord, Arc<Semaphore>)>>,
     pub(crate) watermarks: Watermarks,
     pub(crate) letters: LetterIndexes,
+    pub(crate) metrics: MetricsCache,
     pub(crate) pages: Semaphore,
     pub(crate) folds: Semaphore,
     pub(crate) searches: Semaphore,
@@ -100,7 +102,7 @@ impl Gateway {
                 peers.connect(address)
             }
         });
-        Arc::new(Gateway {
+        let gateway = Arc::new(Gateway {
             connector,
             own_address: ctx.node_ctx.config.advertise.to_string(),
             serve_command,
@@ -108,17 +110,25 @@ impl Gateway {
             topics: Mutex::default(),
             watermarks: Watermarks::default(),
             letters: LetterIndexes::default(),
+            metrics: MetricsCache::default(),
             pages: Semaphore::new(limits::PAGES_AT_ONCE_MAX),
             folds: Semaphore::new(limits::QUERIES_AT_ONCE_MAX),
             searches: Semaphore::new(limits::QUERIES_AT_ONCE_MAX),
             statements: ConcurrencyLimit::new(limits::SQL_AT_ONCE_MAX, "too many SQL calls run"),
             network,
-        })
+        });
+        ctx.monitor.get_or_init(|| Arc::<Gateway>::downgrade(&gateway));
+        gateway
+    }
+
+    /// The node's own client.
+    pub(crate) async fn client(&self, ctx: &RequestContext) -> ApiResult<&Client> {
+        self.client.get_or_try_init(|| self.connect(ctx)).await
     }
 
     pub async fn session(self: &Arc<Self>, ctx: Arc<RequestContext>) -> ApiResult<Session> {
         ctx.local_node()?;
-        let client = self.client.get_or_try_init(|| self.connect(&ctx)).await?;
+        let client = self.client(&ctx).await?;
         let login = login_by(ctx.forwarded_token()).client_id(ctx.client_id());
         let node = Arc::new(OwnNode { ctx: ctx.clone(), gateway: self.clone() });
         let client = client.with_login_in(Some(node), &login).converted()?;

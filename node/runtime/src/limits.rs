@@ -435,6 +435,18 @@ pub const CATCH_UP_POLL: Duration = Duration::from_millis(100);
 pub const CATCH_UP_LAG_MAX: Duration = Duration::from_secs(2);
 /// How long a group without a known leader keeps a node from being ready.
 pub const CATCH_UP_LEADER_WITHIN: Duration = Duration::from_secs(5);
+/// How long a health check measures dead letters and rules. It names those that it did not reach.
+pub const APPLICATIONS_MEASURED_WITHIN: Duration = Duration::from_secs(2);
+/// Health reports a rule whose deadline is this late.
+pub const RULE_OVERDUE_AFTER: Duration = Duration::from_secs(60);
+/// The cluster's metrics are measured again if they are this old; a scrape waits as long for them.
+pub const CLUSTER_METRICS_FRESH_FOR: Duration = Duration::from_secs(3);
+/// The time for measuring each kind of them. What is not reached by then is left out.
+pub const CLUSTER_METRICS_WITHIN: Duration = Duration::from_secs(30);
+/// Older ones are not served.
+pub const CLUSTER_METRICS_AGE_MAX: Duration = Duration::from_secs(120);
+/// The series of each of those metrics; the largest values are kept.
+pub const CLUSTER_METRIC_SERIES_MAX: usize = 10_000;
 /// Timeout for a peer's node report.
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Samples of the log writer's statistics that are kept, one each [`MAINTENANCE_INTERVAL`]: a

@@ -1,7 +1,7 @@
 //! [`RequestContext`], which every listener passes with every request: the caller, the node's
 //! shared state and its concurrency limits.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 
 use super::access::{AccessState, Caller};
 use super::concurrency_limit::ConcurrencyLimit;
@@ -9,6 +9,7 @@ use super::error::ApiError;
 use super::filters::Filters;
 use super::unacknowledged::Unacknowledged;
 use crate::acceptor::Acceptor;
+use crate::admin::cluster::ApplicationMonitor;
 use node_partition::ReadMemory;
 use node_replica::bootstrap::ClusterBootstrap;
 use node_replica::cluster_node::{ClusterNode, NodeContext};
@@ -39,6 +40,8 @@ pub struct ServiceState {
     pub streams: ConcurrencyLimit,
     /// Limits streams that need no login, so that they can't use up the users' permits.
     pub watches: ConcurrencyLimit,
+    /// Weak, because the gateway's sessions have this state.
+    pub monitor: OnceLock<Weak<dyn ApplicationMonitor>>,
     pub(super) filters: Filters,
     pub(super) unacknowledged: Unacknowledged,
 }
@@ -69,6 +72,7 @@ impl RequestContext {
             calls: ConcurrencyLimit::new(limits::CALLS_AT_ONCE_MAX, calls),
             streams: ConcurrencyLimit::new(limits::STREAMS_OPEN_MAX, streams),
             watches: ConcurrencyLimit::new(limits::STREAMS_OPEN_MAX, streams),
+            monitor: OnceLock::new(),
             filters: Filters::default(),
             unacknowledged: Unacknowledged::default(),
         };

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use jiff::Timestamp;
-use quipu_client::{GroupDescription, GroupMember, GroupOffset, PartitionLag, TopicPartition};
+use quipu_client::letter_index::Index;
+use quipu_client::{
+    Client, DeadLetters, GroupDescription, GroupMember, GroupOffset, PartitionLag, TopicPartition,
+};
 use quipu_command::args::GlobalArgs;
 use quipu_command::output::table::{Column, NONE, grouped, table};
 use quipu_command::output::{print, print_json};
@@ -17,11 +20,28 @@ const ID_CHARS: usize = 8;
 const UUID_CHARS: usize = 36;
 
 pub(super) async fn describe(global: &GlobalArgs, group: &str) -> anyhow::Result<()> {
-    let description = connect(global).await?.groups().describe(group).await?;
+    let client = connect(global).await?;
+    let description = client.groups().describe(group).await?;
+    let letters = letter_counts(&client, group).await;
     if is_json(global) {
-        return print_json(&description_json(&description));
+        let mut json = description_json(&description);
+        json["dead_letters"] =
+            letters.map(|(failed, waiting)| json!({ "failed": failed, "waiting": waiting })).into();
+        return print_json(&json);
     }
-    print(description_text(&description).as_bytes())
+    let letters = letters.filter(|counts| *counts != (0, 0)).map(|(failed, waiting)| {
+        format!("\n{failed} dead letters, and {waiting} events wait; see `quipu dead-letters ls`\n")
+    });
+    print((description_text(&description) + &letters.unwrap_or_default()).as_bytes())
+}
+
+/// `None` if the group has no topic of dead letters, or it can't be read.
+async fn letter_counts(client: &Client, group: &str) -> Option<(usize, usize)> {
+    let topic = format!("{group}{}", DeadLetters::TOPIC_SUFFIX);
+    // Listing is refused to nobody, so the audit records no denial for a group without letters.
+    client.admin().list_topics().await.ok()?.iter().find(|it| it.name == topic)?;
+    let index = Index::new(client.dead_letters(group), usize::MAX);
+    index.refresh().await.ok().map(|()| index.counts())
 }
 
 pub(super) async fn lag(global: &GlobalArgs, args: &LagArgs) -> anyhow::Result<()> {

@@ -442,7 +442,11 @@ impl Task<'_> {
         rest: AtomicAppend,
     ) -> Result<(), AppendError> {
         let Context { client, topics, .. } = self.context;
+        // Timers go by the rule's time, which may be far behind the clock.
+        let timer = self.engine.store.next_timer().zip(self.engine.progress.time_ms);
+        let left_ms = timer.map(|((due_ms, _), time_ms)| due_ms.saturating_sub(time_ms).max(0));
         let mut checkpoint = Checkpoint {
+            next_due_ms: left_ms.map(|left_ms| left_ms.saturating_add(self.context.now_ms())),
             progress: self.engine.progress.clone(),
             keys: self.engine.store.len(),
             erasure_id: self.erasure_id,

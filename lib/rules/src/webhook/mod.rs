@@ -1,6 +1,7 @@
 //! Sends events to a service over HTTP, at least once: CloudEvents in structured mode, signed as
 //! Standard Webhooks specifies. Order, retries and dead letters are those of any handler by key.
 
+mod circuit;
 mod erasures;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -202,7 +203,17 @@ impl Caller {
             erasures.check(&record)?;
         }
         let called = self.call(webhook, id, body, context.now_ms() / 1_000).await;
-        let is_open = self.gate.lock().note(Instant::now(), id, is_test, called.as_ref().err());
+        let (was_open, is_open, pause) = {
+            let (mut gate, now) = (self.gate.lock(), Instant::now());
+            let was_open = gate.is_open();
+            let is_open = gate.note(now, id, is_test, called.as_ref().err());
+            (was_open, is_open, gate.paused_until.saturating_duration_since(now))
+        };
+        if is_test || is_open != was_open {
+            let open_for =
+                if is_open { pause + webhook.timeout + PAUSE_MAX } else { Duration::ZERO };
+            Box::pin(circuit::report(context, rule, open_for)).await;
+        }
         if is_test && !is_open {
             (context.options.report)(&format!("rule {}: the service answers again", rule.name));
         }

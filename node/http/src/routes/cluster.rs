@@ -1,5 +1,7 @@
-//! The cluster's health, its nodes and their traffic.
+//! The cluster's health, its metrics, its nodes and their traffic.
 
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
 use futures::FutureExt as _;
 use quipu_proto::v1::DescribeLatencyResponse;
 use serde::Serialize;
@@ -87,6 +89,15 @@ pub(super) async fn health(session: Caller) -> Reply<Json<Health>> {
         advice: finding.advice,
     });
     Ok(Json(Health { healthy: health.healthy, findings: findings.collect() }))
+}
+
+/// Read the metrics of the whole cluster, in Prometheus's text format: lag, dead letters, rules,
+/// sizes of topics, and the findings of health.
+#[utoipa::path(get, path = "/v1/metrics", tag = "cluster",
+    responses((status = 200, body = String, content_type = "text/plain")))]
+pub(super) async fn metrics(session: Caller) -> Reply<impl IntoResponse> {
+    let text = session.cluster_metrics().boxed().await?;
+    Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 
 /// List the nodes, with their versions and feature levels.

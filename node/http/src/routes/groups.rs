@@ -6,11 +6,13 @@ use axum::http::StatusCode;
 use futures::FutureExt as _;
 use quipu_client::GroupOffset;
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 use utoipa::{IntoParams, ToSchema};
 
 use super::Caller;
 use crate::extract::{self, GroupPath, Json, NoParameters, Path, Query};
 use crate::problem::Reply;
+use node_runtime::limits;
 use node_service::access::Operation;
 
 #[derive(Deserialize, IntoParams)]
@@ -36,6 +38,16 @@ pub(super) struct Group {
     settled: bool,
     members: Vec<Member>,
     partitions: Vec<Lag>,
+    /// Null if the group has no topic of dead letters, or the caller can't read it.
+    dead_letters: Option<LetterCounts>,
+}
+
+/// The lag does not count these events.
+#[derive(Serialize, ToSchema)]
+struct LetterCounts {
+    failed: usize,
+    /// Behind a failed letter of their key, or for a retry.
+    waiting: usize,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -100,7 +112,7 @@ pub(super) async fn list_groups(
     Ok(Json(GroupList { groups: page.groups, more: page.more }))
 }
 
-/// Describe a group's members and lag.
+/// Describe a group's members, lag and dead letters.
 #[utoipa::path(get, path = "/v1/groups/{group}", tag = "groups",
     params(GroupPath), responses((status = 200, body = Group)))]
 pub(super) async fn describe_group(
@@ -125,7 +137,12 @@ pub(super) async fn describe_group(
         member_id: lag.member_id,
     });
     let (members, partitions) = (members.collect(), partitions.collect());
-    Ok(Json(Group { name: group.group, settled: group.settled, members, partitions }))
+    let index = timeout(limits::APPLICATIONS_MEASURED_WITHIN, session.letters_if_any(&path.group));
+    let dead_letters = index.boxed().await.ok().flatten().map(|index| {
+        let (failed, waiting) = index.counts();
+        LetterCounts { failed, waiting }
+    });
+    Ok(Json(Group { name: group.group, settled: group.settled, members, partitions, dead_letters }))
 }
 
 /// Delete a group without members, and its offsets.

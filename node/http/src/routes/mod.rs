@@ -59,6 +59,7 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(topics::describe_topic, topics::alter_topic, topics::delete_topic))
         .routes(routes!(topics::list_partitions))
         .routes(routes!(cluster::health))
+        .routes(routes!(cluster::metrics))
         .routes(routes!(cluster::list_nodes))
         .routes(routes!(cluster::traffic))
         .routes(routes!(cluster::latency))

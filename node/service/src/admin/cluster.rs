@@ -1,8 +1,10 @@
 //! Bootstraps the cluster, describes its nodes, and reports its health.
 
 use std::collections::BTreeMap;
+use std::sync::Weak;
 
 use futures::FutureExt as _;
+use futures::future::{BoxFuture, OptionFuture};
 use node_core::cluster_report::{
     ClusterReport, Finding, Severity, findings, mixed_versions, name_of, not_served,
 };
@@ -21,6 +23,12 @@ use node_runtime::limits;
 
 /// The most groups that one problem names.
 const GROUPS_NAMED_MAX: usize = 5;
+
+/// Finds the problems of handlers and rules, which only a client of the cluster can read.
+pub trait ApplicationMonitor: Send + Sync {
+    /// The findings leave the cluster healthy.
+    fn findings<'a>(&'a self, ctx: &'a RequestContext) -> BoxFuture<'a, Vec<v1::Finding>>;
+}
 
 pub async fn init(
     ctx: &RequestContext,
@@ -153,13 +161,20 @@ pub async fn health(
     let all_send_reports = metadata.members().all(sends_reports);
     if request.all_nodes && all_send_reports {
         let concerns = access::findings::of_all(ctx, &cluster_node).boxed();
-        let (cluster_report, concerns) =
-            futures::join!(cluster_node.cluster_report().boxed(), concerns);
-        let metadata = cluster_node.metadata();
+        let monitor = ctx.monitor.get().and_then(Weak::upgrade);
+        let applications = OptionFuture::from(monitor.as_ref().map(|it| it.findings(ctx)));
+        let cluster_report = async {
+            // The metadata must be of the same moment as the report.
+            (cluster_node.cluster_report().boxed().await, cluster_node.metadata())
+        };
+        let ((cluster_report, metadata), concerns, applications) =
+            futures::join!(cluster_report, concerns, applications);
         let found = findings(&metadata, &cluster_report);
-        return Ok(concerns
-            .into_iter()
-            .fold(response_of(&metadata, &cluster_report, &found), with_concern));
+        let mut health = response_of(&metadata, &cluster_report, &found);
+        health.findings.extend(concerns.into_iter().map(concern_message));
+        health.findings.extend(applications.into_iter().flatten());
+        health.findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+        return Ok(health);
     }
     let mut problems = Vec::new();
     let mut counts = HealthCounts::default();
@@ -187,20 +202,15 @@ pub async fn health(
     Ok(v1::HealthResponse { findings, ..response(problems, counts) })
 }
 
-/// Adds a security finding of some nodes. The cluster still counts as healthy, so that a rolling
-/// restart, which may be the fix, can proceed.
-fn with_concern(
-    mut health: v1::HealthResponse,
-    (concern, nodes): (Concern, Vec<u64>),
-) -> v1::HealthResponse {
+/// Converts a finding that some nodes report. The cluster still counts as healthy, so that a
+/// rolling restart, which may be the fix, can proceed.
+fn concern_message((concern, nodes): (Concern, Vec<u64>)) -> v1::Finding {
     let Concern { trouble, is_warning, what, advice } = concern;
     let severity = if is_warning { v1::Severity::Warning } else { v1::Severity::Advice }.into();
     let labels = Vec::from_iter(nodes.iter().map(u64::to_string)).join(", ");
     let (node_id, noun) = if let [node] = nodes[..] { (node, "node") } else { (0, "nodes") };
     let what = format!("{noun} {labels}: {what}");
-    health.findings.push(v1::Finding { trouble, severity, node_id, what, advice });
-    health.findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    health
+    v1::Finding { trouble, severity, node_id, what, advice }
 }
 
 /// Describes what a node that is not in a cluster yet is waiting for.
