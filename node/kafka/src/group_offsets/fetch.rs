@@ -144,7 +144,13 @@ async fn offsets(
         BTreeMap::new();
     let fetched = groups::fetch_stable_offsets(ctx, request, false);
     let (offsets, unstable) = fetched.await?;
-    for Committed { topic, partition, at } in offsets {
+    let metadata = ctx.local_node()?.metadata();
+    for Committed { topic, partition, mut at } in offsets {
+        // The epoch may be that of the topic before its restore. A client would take that for a
+        // truncation, and read everything again.
+        if metadata.topics().get(&topic).is_some_and(|it| !it.lineage.ancestors.is_empty()) {
+            at.kafka.leader_epoch = None;
+        }
         let number = i32::try_from(partition).unwrap_or(i32::MAX);
         found
             .entry(TopicName(text(&topic)))
