@@ -2,6 +2,7 @@
 
     python3 scripts/backup target/debug disaster
     python3 scripts/backup target/debug faults --seed 7
+    python3 scripts/backup target/debug switch
     python3 scripts/backup target/debug upgrade --from OLD/target/debug
     python3 scripts/backup target/dist bench --gigabytes 5
 
@@ -27,6 +28,7 @@ import bench
 import disaster
 import faults
 import seaweed
+import switch
 import upgrade
 from processes import Failed
 
@@ -41,11 +43,13 @@ def main() -> int:
     add("--outage", type=int, default=60, help="seconds without the S3 server [%(default)s]")
     add = commands.add_parser("faults", help=faults.SUMMARY).add_argument
     add("--seed", type=int, default=random.randrange(10**6), help="of all choices [random]")
+    commands.add_parser("switch", help=switch.__doc__)
     add = commands.add_parser("upgrade", help=upgrade.SUMMARY).add_argument
     add("--from", dest="old", type=Path, required=True, help="the folder of a build of level 9")
     add = commands.add_parser("bench", help="print the figures of docs/benchmarks.md").add_argument
     add("--parts", nargs="+", choices=bench.PARTS, default=bench.PARTS, help="[all]")
-    add("--gigabytes", type=float, default=20, help="of the part `size` [%(default)s]")
+    add("--gigabytes", type=float, default=20, help="of `size` and `regions` [%(default)s]")
+    add("--rounds", type=int, default=604_800, help="that `regions` adds [a week's]")
     add("--seconds", type=int, default=15, help="of each measured load [%(default)s]")
     arguments = parser.parse_args()
     binaries = arguments.binaries.resolve()
@@ -58,7 +62,9 @@ def main() -> int:
         return SKIPPED
     try:
         if arguments.command == "bench":
-            plan = bench.Plan(binaries, weed, arguments.gigabytes, arguments.seconds)
+            plan = bench.Plan(
+                binaries, weed, arguments.gigabytes, arguments.seconds, arguments.rounds
+            )
             bench.run(plan, arguments.parts)
             return 0
         with scratch() as folder:
@@ -66,6 +72,8 @@ def main() -> int:
                 command = f"python3 scripts/backup {binaries} faults --seed {arguments.seed}"
                 print(f"REPEAT WITH: {command}", flush=True)
                 faults.run(binaries, weed, folder, arguments.seed)
+            elif arguments.command == "switch":
+                switch.run(binaries, weed, folder)
             elif arguments.command == "upgrade":
                 upgrade.run(upgrade.Builds(arguments.old.resolve(), binaries), weed, folder)
             else:

@@ -32,6 +32,7 @@ IDLE_SECONDS = 120
 # Longer than two of the backup's default intervals.
 LAG_SECONDS = 50
 LAG_RATE = 20_000
+STEADY_RATE = 5_000
 
 
 @dataclass(frozen=True)
@@ -40,6 +41,7 @@ class Plan:
     weed: Path
     gigabytes: float
     seconds: int
+    rounds: int
 
     @contextmanager
     def cluster(self) -> Iterator[Cluster]:
@@ -138,6 +140,62 @@ def size(plan: Plan) -> None:
             )
 
 
+def regions(plan: Plan) -> None:
+    with plan.cluster_with_s3() as (old, s3):
+        old.quipu("cluster", "set", "backup.window.ms=10000")
+        create(old, local_bytes=0)
+        while stored(old) < plan.gigabytes * 1e9:
+            append(old, 5)
+            wait_until_uploaded(old, 0)
+        old.quipu("cluster", "set", "backup.interval.ms=1000", "backup.window.ms=")
+        folder, size = status(old)["folder"], f"{stored(old) / 1e9:.0f} GB"
+
+        def take_over(new: Cluster, began: float) -> str:
+            new.quipu("restore", "--from", STORE, "--cluster", folder, "--quick")
+            append(new, 1, "--rate", 10)
+            return f"{time.monotonic() - began - 1:.1f} s"
+
+        with steady_load(plan, old):
+            acknowledged = stored(old)
+            for node in range(1, NODES + 1):
+                old.kill(node)
+        for rounds in 0, plan.rounds:
+            add_rounds(s3, folder, rounds)
+            with plan.cluster() as new:
+                what = (
+                    f"a second cluster serves {size}, with {rounds:,} more rounds in the store, in"
+                )
+                row(what, take_over(new, time.monotonic()))
+                lost = (acknowledged - stored(new)) / RECORD_BYTES / STEADY_RATE
+        row("it lacks the appends of", f"{lost:.1f} s")
+        # So that the old cluster is not fenced.
+        for name in s3.objects(f"{folder}/successors/"):
+            s3.delete(name)
+        for node in range(1, NODES + 1):
+            old.start(node)
+        old.wait()
+        with plan.cluster() as new, steady_load(plan, old):
+            began = time.monotonic()
+            old.quipu("backup", "hand-over")
+            row("a planned switch takes", take_over(new, began))
+
+
+@contextmanager
+def steady_load(plan: Plan, cluster: Cluster) -> Iterator[None]:
+    """The block begins when the load has run for a while."""
+    command = [plan.binaries / "quipu", "--nodes", cluster.addresses, "bench", "append", TOPIC]
+    with Servers(cluster.folder) as load:
+        load.start([*command, "--rate", STEADY_RATE, "--seconds", 600])
+        time.sleep(plan.seconds)
+        yield
+
+
+def add_rounds(s3: Seaweed, folder: str, rounds: int) -> None:
+    """Adds a manifest and an object of entries for each. They are empty, and listed first."""
+    for kind in "manifests", "entries":
+        s3.put_empty(f"{folder}/{kind}/000000000000#{n}" for n in range(rounds))
+
+
 def idle(plan: Plan) -> None:
     with plan.cluster_with_s3() as (cluster, _):
         create(cluster, local_bytes=0, partitions=IDLE_PARTITIONS)
@@ -151,7 +209,7 @@ def idle(plan: Plan) -> None:
         row(f"each node's requests in {IDLE_SECONDS} s, {IDLE_PARTITIONS} idle partitions", counts)
 
 
-PARTS = {part.__name__: part for part in (appends, lag, size, idle)}
+PARTS = {part.__name__: part for part in (appends, lag, size, regions, idle)}
 
 
 def add_node(plan: Plan, cluster: Cluster) -> str:

@@ -8,7 +8,7 @@ import re
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException
@@ -143,6 +143,14 @@ class Seaweed:
 
     def put(self, name: str, data: bytes) -> None:
         self._request("PUT", f"/{BUCKET}/{FOLDER}/{quote(name)}", data)
+
+    def put_empty(self, names: Iterable[str]) -> None:
+        with closing(self._connect()) as connection:
+            for name in names:
+                connection.request("PUT", f"/{BUCKET}/{FOLDER}/{quote(name)}", b"")
+                with connection.getresponse() as response:
+                    if response.read() or response.status != HTTPStatus.OK:
+                        raise Failed(f"SeaweedFS answers PUT {name} with {response.status}")
 
     def delete(self, name: str) -> None:
         self._request("DELETE", f"/{BUCKET}/{FOLDER}/{quote(name)}")

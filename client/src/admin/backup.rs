@@ -73,4 +73,17 @@ impl Admin {
         })
         .await
     }
+
+    /// Makes all nodes refuse appends, and returns when none is in progress. End the open
+    /// [transactions](Self::transactions) and [back up](Self::back_up) next: another cluster can
+    /// then take over without a loss. Only a new backup undoes it. Needs feature level 11.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` if the cluster has no backup, or a node is down.
+    pub async fn hand_over(&self) -> Result<BackupStatus, AdminError> {
+        self.call(Target::Any, Idempotency::Idempotent, |mut admin| async move {
+            admin.hand_over(v1::HandOverRequest {}).await
+        })
+        .await
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quipu_command::args::values::{Setting, duration};
+use quipu_command::args::values::{Setting, address, duration};
 use quipu_query::position::Position;
 
 #[derive(Debug, clap::Subcommand)]
@@ -26,6 +26,25 @@ pub(crate) enum BackupCommand {
         /// How long to wait
         #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
         within: Duration,
+    },
+    /// Stop appends and complete the backup, so that another cluster can take over without a loss
+    HandOver {
+        /// How long to wait for the backup
+        #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = duration)]
+        within: Duration,
+        /// Don't ask before appends are stopped
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Print, as JSON, the records of this cluster that the one restored from it lacks
+    Lost {
+        /// Nodes of the cluster that has taken over, separated by commas
+        #[arg(long, value_name = "ADDRESS", required = true)]
+        #[arg(value_delimiter = ',', value_parser = address)]
+        successor: Vec<String>,
+        /// How far before the restored moment to look for records of transactions that were open
+        #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration)]
+        look_back: Duration,
     },
     /// Read and check the backups in a store, without a cluster
     Verify {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use node_backup::{Backup, Moment, Verified};
 use node_core::ids::ClusterId;
+use node_core::metadata::BackupRecord;
 use node_objects::Store;
 use quipu_client::Admin;
 use quipu_command::args::GlobalArgs;
@@ -17,7 +18,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::args::BackupCommand;
-use crate::commands::{cluster_dir, connect, is_json};
+use crate::commands::{cluster_dir, connect, is_json, switch};
 
 const STORE: &str = "object.store.url";
 const POLL: Duration = Duration::from_millis(250);
@@ -48,6 +49,10 @@ pub(super) async fn run(global: &GlobalArgs, command: BackupCommand) -> anyhow::
                 None => print_json(&status),
             }
         }
+        BackupCommand::HandOver { within, yes } => switch::hand_over(global, within, yes).await,
+        BackupCommand::Lost { successor, look_back } => {
+            Box::pin(switch::print_lost(global, successor, look_back)).await
+        }
         BackupCommand::Verify { store, cluster, quick } => {
             verify(global, store, cluster, quick).await
         }
@@ -68,11 +73,10 @@ async fn disable(global: &GlobalArgs) -> anyhow::Result<()> {
     let admin = connect(global).await?.admin();
     let status = admin.backup_status().await?;
     admin.alter_cluster_settings([(STORE.to_owned(), String::new())]).await?;
-    if !status.successor.is_empty() {
+    if let Some(fence) = describe_fence(&status) {
         note(&format!(
-            "this cluster takes appends again, although cluster {} has taken over from it; that \
-             one may still need the folder",
-            status.successor
+            "this cluster takes appends again, although {fence}; the other cluster may still need \
+             the folder"
         ));
     }
     match status.store.as_str() {
@@ -104,8 +108,9 @@ async fn enable(global: &GlobalArgs, store: Option<String>, anew: bool) -> anyho
         }
     } else {
         admin.alter_cluster_settings([(STORE.to_owned(), store.clone())]).await?;
-        let successor = admin.backup_status().await.unwrap_or_default().successor;
-        ensure!(successor.is_empty(), "cluster {successor} has taken over; --anew ends that");
+        if let Some(fence) = describe_fence(&admin.backup_status().await.unwrap_or_default()) {
+            bail!("{fence}; --anew ends that");
+        }
     }
     if is_json(global) {
         return print_json(&json!({ "store": store }));
@@ -114,7 +119,7 @@ async fn enable(global: &GlobalArgs, store: Option<String>, anew: bool) -> anyho
 }
 
 /// Returns when the backup has all that is acknowledged now.
-async fn catch_up(admin: &Admin, within: Duration) -> anyhow::Result<BackupStatus> {
+pub(super) async fn catch_up(admin: &Admin, within: Duration) -> anyhow::Result<BackupStatus> {
     let (began, bar) = (Instant::now(), live::progress(None));
     let mut status = admin.back_up().await?;
     let (moment_ms, mut asked_at) = (status.now_ms, began);
@@ -172,6 +177,7 @@ fn show(global: &GlobalArgs, status: &BackupStatus) -> anyhow::Result<()> {
         status.failures.iter().filter(|it| it.job != "round" || status.problems.is_empty());
     lines.extend(failures.map(|it| format!("failing: the {}: {}", it.job, it.error)));
     lines.extend(status.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend(describe_fence(status).map(|fence| format!("fenced: {fence}")));
     lines.extend(status.restoring.iter().map(|topic| format!("restoring: {topic}")));
     lines.iter().try_for_each(|line| print_line(line))?;
     let rows = status.topics.iter().map(|it| {
@@ -250,6 +256,14 @@ fn show_verified(global: &GlobalArgs, origin: Origin, verified: &Verified) -> an
     lines.iter().try_for_each(|line| print_line(&format!("cluster {name}: {line}")))?;
     let newer = newer.iter().map(|(topic, ms)| describe_newer(topic, *ms));
     describe_gaps(gaps).into_iter().chain(newer).try_for_each(|line| print_line(&line))
+}
+
+/// Why the cluster refuses appends, if it does.
+fn describe_fence(BackupStatus { successor, .. }: &BackupStatus) -> Option<String> {
+    Some(match ClusterId(successor.parse().ok()?) {
+        BackupRecord::AWAITED_SUCCESSOR => "it is being handed over".to_owned(),
+        _ => format!("cluster {successor} has taken over"),
+    })
 }
 
 /// Neighbours that differ only in their topic share a line.

@@ -28,6 +28,7 @@ mod restore;
 mod rules;
 mod sql;
 mod state;
+mod switch;
 mod topic;
 mod trace;
 mod transaction;

@@ -165,6 +165,39 @@ async fn read_to_end(
     Ok(())
 }
 
+/// Hands the records of one partition's range to `take`, in order.
+pub(super) async fn for_each_batch(
+    client: &Client,
+    (topic, partition): (&str, u32),
+    range: Range<u64>,
+    mut take: impl FnMut(Vec<ConsumedRecord>) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let (queue, mut fetched) = mpsc::channel(1);
+    let reader = Reader {
+        client: client.clone(),
+        topic: topic.to_owned(),
+        partition,
+        range,
+        options: FetchOptions {
+            max_bytes: FETCH_BYTES,
+            min_bytes: 1,
+            max_wait: FETCH_WAIT,
+            ..FetchOptions::default()
+        },
+        filter: None,
+        on_gap: OnGap::Start,
+        skip_malformed: false,
+        queue,
+    };
+    let taken = async {
+        while let Some(records) = fetched.recv().await {
+            take(records)?;
+        }
+        Ok(())
+    };
+    tokio::try_join!(reader.run(), taken).map(drop)
+}
+
 /// Resolves `--from` and `--to` to the offset range of a partition.
 async fn range(
     client: &Client,

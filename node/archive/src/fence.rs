@@ -1,22 +1,27 @@
 //! Keeps two clusters from continuing one history. A cluster that takes over names itself in the
 //! old backup's folder. The old one looks there at each start and in each round, and then refuses
-//! appends.
+//! appends. A hand-over raises the same fence early, for a successor that is not known yet.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::try_join_all;
 use node_backup::Backup;
+use node_core::features::FeatureLevel;
 use node_core::ids::ClusterId;
-use node_core::metadata::BackupChange;
+use node_core::metadata::{BackupChange, BackupRecord};
 use parking_lot::Mutex;
 use quipu_proto::peer::v1::Successor;
+use quipu_proto::peer::v1::backup_request::Step;
 use tokio::sync::SetOnce;
 use tokio::time::{sleep, timeout};
 
-use super::{StepResult, refused};
+use super::{StepResult, failed, refused};
 use crate::Backups;
 use node_partition::archive::MARKER;
 use node_runtime::limits;
+
+const AWAITED: ClusterId = BackupRecord::AWAITED_SUCCESSOR;
 
 #[derive(Default)]
 pub(super) struct Fence {
@@ -42,7 +47,7 @@ impl Backups {
         let recorded = self.host.metadata().backup().successor;
         let seen = *self.fence.seen.lock();
         let seen = seen.filter(|(folder, _)| *folder == self.host.archive.folder());
-        recorded.or(seen.map(|(_, successor)| successor))
+        recorded.max(seen.map(|(_, successor)| successor))
     }
 
     /// Notes the successor that the leader of the rounds has found in `folder`, if any.
@@ -78,15 +83,52 @@ impl Backups {
     /// Fails if another cluster has taken over.
     pub(super) async fn check_fence(&self, backup: &Backup) -> StepResult<()> {
         let recorded = self.host.metadata().backup().successor;
-        if self.successor().is_none() {
+        if self.successor() <= Some(AWAITED) {
             self.find_successor(backup).await?;
         }
         let Some(successor) = self.successor() else { return Ok(()) };
-        if recorded.is_none() {
-            tracing::warn!(%successor, "another cluster has taken over; this one refuses appends");
+        if recorded < Some(successor) {
+            tracing::warn!(%successor, "another cluster takes over; this one refuses appends");
             self.record(backup.folder, BackupChange::Fence { successor }).await?;
         }
-        Err(refused(format!("cluster {successor} has taken over from this backup")))
+        match successor {
+            AWAITED => Ok(()),
+            _ => Err(refused(format!("cluster {successor} has taken over from this backup"))),
+        }
+    }
+
+    /// Returns once no node will acknowledge another append. The rounds go on.
+    pub async fn hand_over(self: &Arc<Self>) -> StepResult<()> {
+        let metadata = self.linearizable_metadata().await?;
+        if metadata.level() < FeatureLevel::BALANCER {
+            return Err(refused(
+                "a hand-over needs feature level 11; run `quipu upgrade finalize`",
+            ));
+        }
+        let nodes = Vec::from_iter(metadata.members().map(|(node, _)| node));
+        let is_down =
+            |node: &&_| **node != self.host.me() && !self.host.liveness().is_alive(**node);
+        if let Some(label) = nodes.iter().find(is_down).and_then(|node| self.host.label_of(*node)) {
+            let why = format!("node {label} is silent, and could still take appends");
+            return Err(refused(format!("{why}; start it, or remove it")));
+        }
+        // In the store too, because a node that has crashed may start with older metadata.
+        let backup = self.host.archive.proven().await?;
+        backup.name_successor(&Successor::default()).await?;
+        self.check_fence(&backup).await?;
+        let drain = |node| self.ask(node, Step::Drain(true), limits::CALL_WITHIN);
+        try_join_all(nodes.into_iter().map(drain)).await.map(drop)
+    }
+
+    /// An append counts as in flight BEFORE it checks the fence, so none is missed here.
+    pub(super) async fn drain(&self) -> StepResult<()> {
+        if self.linearizable_metadata().await?.backup().successor.is_none() {
+            return Err(failed("a new backup has ended the hand-over"));
+        }
+        while self.host.metrics().append.in_flight_bytes.get() > 0 {
+            sleep(limits::BACKUP_PAUSE_MIN).await;
+        }
+        Ok(())
     }
 
     /// Names this cluster in the folder of a backup that it continues.
@@ -130,9 +172,8 @@ impl Backups {
     }
 
     async fn find_successor(&self, backup: &Backup) -> StepResult<()> {
-        let others =
-            backup.successor_ids().await?.into_iter().find(|id| *id != self.host.cluster_id());
-        if let Some(successor) = others {
+        let ids = backup.successor_ids().await?;
+        if let Some(successor) = ids.into_iter().filter(|id| *id != self.host.cluster_id()).max() {
             *self.fence.seen.lock() = Some((backup.folder, successor));
         }
         Ok(())

@@ -231,6 +231,7 @@ impl Backups {
                     self.host.archive.note_progress(progress);
                     Ok(())
                 }
+                Step::Drain(_) => self.drain().await,
                 Step::Now(_) => self.want_round().map(|ms| response.moment_ms = ms),
                 Step::Probe(probe) => self.probe_rights(probe).await,
                 Step::Commit(command) => self.restorer().commit_restored(command).await,

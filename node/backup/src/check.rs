@@ -67,7 +67,31 @@ impl<'a> Checker<'a> {
         let (listed, known, segments, chains) = Default::default();
         let mut checker = Self { backup, is_quick, listed, known, segments, chains, bytes: 0 };
         if is_quick {
-            checker.list(backup.folder).await?;
+            let names = backup.store.list(&backup.folder.to_string(), Some).await?;
+            checker.listed.insert(backup.folder, names.into_iter().collect());
+        }
+        Ok(checker)
+    }
+
+    /// A checker of only these chains. Each round adds shared objects of entries, of which a moment
+    /// needs few, so it asks for those by name.
+    pub(crate) async fn of_chains(
+        backup: &'a Backup,
+        is_quick: bool,
+        chains: &[(u32, &Chain)],
+    ) -> BackupResult<Self> {
+        let mut checker = Self { is_quick, ..Self::new(backup, false).await? };
+        if is_quick {
+            checker.list_segments(backup.folder).await?;
+            let mut names = backup.store.list(&backup.name("bases"), Some).await?;
+            let objects = chains.iter().flat_map(|(_, chain)| &chain.chunks).map(|it| &it.object);
+            let shared = BTreeSet::from_iter(objects.filter(|it| it.starts_with("entries/")));
+            let probes = Vec::from_iter(shared.iter().map(|object| backup.has_object(object)));
+            let found: Vec<bool> =
+                stream::iter(probes).buffered(REQUESTS_AT_ONCE).try_collect().await?;
+            let found = shared.into_iter().zip(found).filter(|(_, is_found)| *is_found);
+            names.extend(found.map(|(object, _)| backup.name(object)));
+            checker.listed.entry(backup.folder).or_default().extend(names);
         }
         Ok(checker)
     }
@@ -171,7 +195,7 @@ impl<'a> Checker<'a> {
         let mut results = Vec::new();
         if self.is_quick {
             for name in new.into_keys() {
-                let listed = self.list(name.cluster).await;
+                let listed = self.list_segments(name.cluster).await;
                 results
                     .push((name, listed.and_then(|()| self.find(name.cluster, name.to_string()))));
             }
@@ -195,9 +219,10 @@ impl<'a> Checker<'a> {
     }
 
     /// A folder that can't be listed counts as empty afterwards.
-    async fn list(&mut self, folder: ClusterId) -> BackupResult<()> {
+    async fn list_segments(&mut self, folder: ClusterId) -> BackupResult<()> {
         if !self.listed.contains_key(&folder) {
-            let listed = self.backup.store_of(folder).list(&folder.to_string(), Some).await;
+            let listed =
+                self.backup.store_of(folder).list(&format!("{folder}/segments"), Some).await;
             self.listed.insert(folder, listed.iter().flatten().cloned().collect());
             listed?;
         }

@@ -27,7 +27,7 @@ mod tests;
 mod verify;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::RangeInclusive;
 
@@ -55,6 +55,8 @@ const MESSAGE_BYTES_MAX: usize = 1 << 30;
 const REQUESTS_AT_ONCE: usize = 16;
 /// The newest manifests that are tried, before a backup counts as unreadable.
 const MANIFESTS_TRIED_MAX: usize = 100;
+/// They fit one page of a listing.
+const MANIFESTS_LISTED: usize = 900;
 
 pub type BackupResult<T> = Result<T, BackupError>;
 
@@ -134,9 +136,7 @@ impl Backup {
 
     /// Fails if there are manifests, but none that can be read.
     pub async fn newest(&self) -> BackupResult<Newest> {
-        let sequence = |name: String| name.rsplit('/').next()?.parse::<u64>().ok();
-        let mut sequences = self.store.list(&self.name("manifests"), sequence).await?;
-        sequences.sort_unstable();
+        let sequences = self.last_sequences().await?;
         let mut newest = Newest { sequence: *sequences.last().unwrap_or(&0), ..Newest::default() };
         for sequence in sequences.into_iter().rev().take(MANIFESTS_TRIED_MAX) {
             match self.manifest(sequence).await {
@@ -148,6 +148,28 @@ impl Backup {
         newest.faults.first().cloned().map_or(Ok(newest), Err)
     }
 
+    /// The sequences of at least the last manifests, ascending. A week can have 600,000, so they
+    /// are not all listed.
+    async fn last_sequences(&self) -> BackupResult<BTreeSet<u64>> {
+        let folder = self.name("manifests");
+        let sequence = |name: &String| name.rsplit('/').next()?.parse::<u64>().ok();
+        let some = self.store.list_some(&folder, MANIFESTS_LISTED).await?;
+        let mut sequences = BTreeSet::from_iter(some.iter().filter_map(sequence));
+        if some.len() == MANIFESTS_LISTED {
+            // A lost manifest can end this search early, which only makes the listing longer.
+            let mut found = sequences.last().copied().unwrap_or(0);
+            for step in (6..24).rev().map(|power| 1 << power) {
+                if self.has_manifest(found + step).await? {
+                    found += step;
+                }
+            }
+            let after = self.name(&manifest_name(found.saturating_sub(MANIFESTS_TRIED_MAX as u64)));
+            let last = self.store.list_after(&folder, &after).await?;
+            sequences.extend(last.iter().filter_map(sequence));
+        }
+        Ok(sequences)
+    }
+
     pub async fn manifest(&self, sequence: u64) -> BackupResult<Manifest> {
         let name = manifest_name(sequence);
         let manifest: Manifest = self.get_message(&name).await?;
@@ -157,7 +179,11 @@ impl Backup {
 
     /// Whether the store has this manifest. That shows that it is the store which got that round.
     pub async fn has_manifest(&self, sequence: u64) -> BackupResult<bool> {
-        match self.store.get_range(&self.name(&manifest_name(sequence)), 0..1).await {
+        self.has_object(&manifest_name(sequence)).await
+    }
+
+    async fn has_object(&self, object: &str) -> BackupResult<bool> {
+        match self.store.get_range(&self.name(object), 0..1).await {
             Err(StoreError::NotFound(_)) => Ok(false),
             Ok(_) | Err(StoreError::CutShort(_)) => Ok(true),
             Err(error) => Err(error.into()),

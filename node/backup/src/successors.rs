@@ -28,6 +28,7 @@ impl Backup {
         Ok(self.store.list(&self.name("successors"), cluster).await?)
     }
 
+    /// Without the empty one that a hand-over leaves.
     pub async fn successors(&self) -> BackupResult<Vec<Successor>> {
         let object = |name: String| Some(name.split_once('/')?.1.to_owned());
         let mut successors = Vec::new();
@@ -36,6 +37,7 @@ impl Backup {
                 successors.push(self.get_message(&object).await?);
             }
         }
+        successors.retain(|successor| *successor != Successor::default());
         Ok(successors)
     }
 }

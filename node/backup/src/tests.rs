@@ -4,6 +4,7 @@ mod cluster;
 
 use std::time::Duration;
 
+use quipu_proto::peer::v1::Manifest;
 use quipu_proto::v1::{BackupGap, RestoreOptions, RestoreRequest};
 use tokio::time::timeout;
 
@@ -37,6 +38,30 @@ async fn assert_offers_are_exact(cluster: &Cluster, gaps: &[BackupGap]) {
             cluster.backup.checked_plan(&request("", Some(at_ms)), &Default::default()).await;
         assert_eq!(planned.is_ok(), is_offered, "at {at_ms}, with {gaps:?}: {:?}", planned.err());
     }
+}
+
+#[tokio::test]
+async fn the_newest_of_many_manifests_is_found_also_behind_lost_ones() {
+    let cluster = with_two_topics().await;
+    let folder = std::path::Path::new(cluster.url()).join(cluster.backup.name("manifests"));
+    for sequence in (10..3_000).filter(|sequence| !(1_500..2_900).contains(sequence)) {
+        std::fs::write(folder.join(format!("{sequence:012}")), "damaged").unwrap();
+    }
+    let last = Manifest { sequence: 2_998, ..cluster.latest.clone() };
+    cluster.lose("manifests/000000002998").await;
+    cluster.backup.publish(&last).await.unwrap();
+    let newest = cluster.backup.newest().await.unwrap();
+    assert_eq!((newest.sequence, newest.manifest), (2_999, Some(last)));
+}
+
+#[tokio::test]
+async fn a_quick_restore_notices_a_lost_object_of_entries() {
+    let cluster = with_two_topics().await;
+    let quick = RestoreOptions { quick: true, ..RestoreOptions::default() };
+    cluster.backup.checked_plan(&request("", None), &quick).await.unwrap();
+    let lost = cluster.lose_last_chunk("orders").await;
+    let error = cluster.backup.checked_plan(&request("", None), &quick).await.unwrap_err();
+    assert!(error.to_string().contains(&lost), "{error}");
 }
 
 #[tokio::test]

@@ -86,10 +86,10 @@ impl Backup {
         let request = plan.request.clone().unwrap_or_default();
         let options = plan.options.clone().unwrap_or_default();
         let partitions = plan.topics.iter().flat_map(|topic| &topic.partitions);
-        let chains = partitions
+        let chains: Vec<_> = partitions
             .filter_map(|partition| Some((partition.group, partition.chain.as_ref()?)))
             .collect();
-        let mut checker = Checker::new(self, options.quick).await?;
+        let mut checker = Checker::of_chains(self, options.quick, &chains).await?;
         let mut found = checker.check(chains).await?;
         let mut faults = Vec::new();
         for topic in &plan.topics {

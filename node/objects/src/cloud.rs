@@ -97,6 +97,11 @@ impl ObjectStore for Cloud {
         objects.map_ok(|object| object.location.into()).map_err(|error| failed(&error)).boxed()
     }
 
+    fn list_after(&self, folder: &str, name: &str) -> BoxStream<'static, StoreResult<String>> {
+        let objects = self.objects.list_with_offset(Some(&path_of(folder)), &path_of(name));
+        objects.map_ok(|object| object.location.into()).map_err(|error| failed(&error)).boxed()
+    }
+
     fn folders(&self) -> BoxFuture<'_, StoreResult<Vec<String>>> {
         Box::pin(async {
             let listed = self.objects.list_with_delimiter(None).await.map_err(|it| failed(&it))?;

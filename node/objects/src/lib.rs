@@ -45,6 +45,10 @@ pub trait ObjectStore: Send + Sync {
     /// The names of all objects below a folder, in any order. The remains of an unfinished upload
     /// of `NAME` may be among them as `NAME#…`, and can be deleted by that name.
     fn list(&self, folder: &str) -> BoxStream<'static, StoreResult<String>>;
+    /// Like `list`, but may leave out the names up to `name`.
+    fn list_after(&self, folder: &str, _name: &str) -> BoxStream<'static, StoreResult<String>> {
+        self.list(folder)
+    }
     /// The folders at the top.
     fn folders(&self) -> BoxFuture<'_, StoreResult<Vec<String>>>;
     /// Tries all names, and returns the first error. An object that is gone already is no error.
@@ -151,9 +155,28 @@ impl Store {
     pub async fn list<T>(
         &self,
         folder: &str,
+        keep: impl FnMut(String) -> Option<T> + Send,
+    ) -> StoreResult<Vec<T>> {
+        self.collect(folder, self.objects.list(folder), keep).await
+    }
+
+    /// Like `list`, but may leave out the names up to `name`.
+    pub async fn list_after(&self, folder: &str, name: &str) -> StoreResult<Vec<String>> {
+        self.collect(folder, self.objects.list_after(folder, name), Some).await
+    }
+
+    /// Any `count` of the names below a folder, or all if there are fewer.
+    pub async fn list_some(&self, folder: &str, count: usize) -> StoreResult<Vec<String>> {
+        self.collect(folder, self.objects.list(folder).take(count).boxed(), Some).await
+    }
+
+    async fn collect<T>(
+        &self,
+        folder: &str,
+        names: BoxStream<'static, StoreResult<String>>,
         mut keep: impl FnMut(String) -> Option<T> + Send,
     ) -> StoreResult<Vec<T>> {
-        let (mut pages, mut kept) = (self.objects.list(folder).try_chunks(1_000), Vec::new());
+        let (mut pages, mut kept) = (names.try_chunks(1_000), Vec::new());
         loop {
             let page = async { pages.next().await.transpose().map_err(|error| error.1) };
             let page = self.request(folder, Box::pin(page), |_| (0, 0)).await?.unwrap_or_default();

@@ -202,6 +202,8 @@ impl AppendRequest {
         let Append { batch, expect_end_offset, expect_versions, within, .. } = append;
         let deadline = deadline(arrived, within);
         let in_flight = target.cluster_node.metrics().append.in_flight_bytes.hold(batch.len());
+        // AFTER it counts as in flight, which a hand-over waits for.
+        crate::backup::check_fence(&target.cluster_node, &target.rules.name.topic).await?;
         let expected =
             Expected { versions: expect_versions, confirms_load: self.load_token.is_some() };
         let (rules, partition) = (&target.rules, target.partition());

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::FutureExt as _;
 use node_core::access::SYSTEM_TOPIC_IDS;
 use node_core::ids::TopicName;
+use node_core::metadata::BackupRecord;
 use node_core::settings::{Edit, Scope, Settings};
 use quipu_proto::peer::v1 as pb;
 use quipu_proto::v1::{
@@ -20,6 +21,9 @@ use node_runtime::limits;
 
 const UNFENCE: &str =
     "use that cluster, or run `quipu backup enable --anew` here if this one should go on";
+const HANDED_OVER: &str = "this cluster is being handed over, so appends are refused";
+const FINISH_HAND_OVER: &str =
+    "run `quipu restore` on the next cluster, or `quipu backup enable --anew` here to go on";
 
 /// The end of a wait for the backup that begins now. It leaves a third of the caller's timeout for
 /// the rest of the call, which the caller would otherwise cancel in every attempt.
@@ -39,9 +43,10 @@ pub async fn back_up(ctx: &RequestContext, timeout: Option<Duration>) -> ApiResu
     let node = ctx.cluster_node()?;
     let deadline = wait_deadline(Instant::now(), timeout);
     if route::fresh_metadata(&node, deadline).await?.settings().object_store().is_none() {
-        return Err(ApiError::invalid("this cluster has no backup; run `quipu backup enable`"));
+        return Err(no_backup());
     }
-    if let Some(successor) = node.backups().fenced_by().await {
+    let successor = node.backups().fenced_by().await;
+    if let Some(successor) = successor.filter(|it| *it != BackupRecord::AWAITED_SUCCESSOR) {
         return Err(ApiError::invalid(format!("cluster {successor} has taken over; {UNFENCE}")));
     }
     let now_ms = node.backups().back_up(deadline).await.map_err(of_step)?;
@@ -66,6 +71,20 @@ pub async fn begin(ctx: &RequestContext, store: &str) -> ApiResult<BackupStatus>
     };
     ctx.run_audited(Operation::Alter, Resource::CLUSTER, what, ctx.unless_stopped(begun).boxed())
         .await
+}
+
+/// It needs the same permissions as a new backup, which ends it.
+pub async fn hand_over(ctx: &RequestContext) -> ApiResult<BackupStatus> {
+    let node = ctx.cluster_node()?;
+    ctx.allow(Operation::ClusterAction, Resource::CLUSTER)?;
+    let handed_over = async {
+        let metadata = route::fresh_metadata(&node, Instant::now() + limits::CALL_WITHIN).await?;
+        metadata.settings().object_store().ok_or_else(no_backup)?;
+        node.backups().hand_over().await.map_err(of_step)?;
+        visible(ctx, node.backups().status().backup_status())
+    };
+    let (what, handed_over) = ("hand over".to_owned(), ctx.unless_stopped(handed_over).boxed());
+    ctx.run_audited(Operation::Alter, Resource::CLUSTER, what, handed_over).await
 }
 
 /// It can bring back users and any topic, so it needs the permission to change users too.
@@ -131,7 +150,9 @@ pub(crate) fn concerns(node: &ClusterNode) -> Vec<pb::Concern> {
         .then(|| "the first backup is not complete".to_owned());
     add("backup_incomplete", false, first, see);
     add("store_keeps_erased", false, joined(status.warnings), see);
-    let fenced = Some(status.successor).filter(|it| !it.is_empty());
+    let is_awaited = status.successor == BackupRecord::AWAITED_SUCCESSOR.to_string();
+    add("taken_over", true, is_awaited.then(|| HANDED_OVER.to_owned()), FINISH_HAND_OVER);
+    let fenced = Some(status.successor).filter(|it| !it.is_empty() && !is_awaited);
     let fenced = fenced.map(|it| format!("cluster {it} has taken over, so appends are refused"));
     add("taken_over", true, fenced, UNFENCE);
     concerns
@@ -143,9 +164,16 @@ pub(crate) async fn check_fence(node: &ClusterNode, topic: &TopicName) -> ApiRes
     if node.metadata().topics().get(topic).is_some_and(|it| SYSTEM_TOPIC_IDS.contains(&it.id)) {
         return Ok(());
     }
+    if successor == BackupRecord::AWAITED_SUCCESSOR {
+        return Err(ApiError::overloaded(format!("{HANDED_OVER}; {FINISH_HAND_OVER}")));
+    }
     let why =
         format!("cluster {successor} was restored from this one's backup, and has taken over");
     Err(ApiError::new(ErrorCode::PermissionDenied, format!("{why}; {UNFENCE}")))
+}
+
+fn no_backup() -> ApiError {
+    ApiError::invalid("this cluster has no backup; run `quipu backup enable`")
 }
 
 fn check_url(store: &str) -> ApiResult<()> {

@@ -62,7 +62,6 @@ pub(super) async fn partition_to_append_to(
     deadline: Instant,
 ) -> Result<Arc<Partition>, ApiError> {
     let partition = partition(cluster_node, name, deadline).await?;
-    crate::backup::check_fence(cluster_node, &name.topic).await?;
     if partition.raft().is_handing_over() {
         Ok(partition)
     } else {

@@ -51,6 +51,34 @@ fn a_rehearsal_leaves_its_source_alone_and_a_take_over_fences_it() {
 }
 
 #[test]
+fn a_hand_over_refuses_appends_until_a_new_backup_and_the_successor_has_all_before() {
+    let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let (old, store) = with_store(folders[0].path(), 3);
+    old.succeed(&["topic", "create", "orders"], "");
+    old.succeed(&["cluster", "kill", "3"], "");
+    until(|| health(&old).contains("node_down"));
+    assert!(old.fail(&["backup", "hand-over"], "").contains("node 3 is silent"));
+    old.succeed(&["cluster", "up"], "");
+    until(|| !health(&old).contains("node_down"));
+    old.succeed(&["append", "orders"], "last\n");
+    assert!(old.succeed(&["backup", "hand-over"], "").contains("quipu restore --from"));
+    old.succeed(&["cluster", "down"], "");
+    old.succeed(&["cluster", "up"], "");
+    let append = words("append orders --delivery-timeout 5s");
+    assert!(old.fail(&append, "late\n").contains("is being handed over"));
+    until(|| health(&old).contains("is being handed over"));
+
+    let new = LocalCluster::start(folders[1].path());
+    assert!(!restore(&new, &store, "").contains("can't be read"));
+    assert_eq!(new.succeed(&words(r"read orders -f %s"), ""), "last");
+    old.succeed(&words("cluster set backup.interval.ms=1000"), "");
+    until(|| old.succeed(&["backup", "status"], "").contains("has taken over"));
+    assert!(old.fail(&append, "late\n").contains("has taken over"));
+    old.succeed(&["backup", "enable", "--anew"], "");
+    old.succeed(&append, "again\n");
+}
+
+#[test]
 fn a_cluster_that_was_killed_in_its_second_backup_is_fenced_until_it_disables_that() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (old, store) = with_store(folders[0].path(), 1);

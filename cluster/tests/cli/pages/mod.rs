@@ -38,11 +38,14 @@ const SECURE: &str = "secure";
 /// Marks blocks that delete their cluster's data.
 const BACKUP: &str = "backup";
 
+/// Marks blocks that start two clusters.
+const REGIONS: &str = "regions";
+
 /// Marks blocks that need the files of the shop.
 const SHOP: &str = "shop";
 
 /// Third-party commands, which are not checked in blocks that don't run.
-const OTHERS: [&str; 5] = ["apt-get", "export", "podman", "kubectl", "bash"];
+const OTHERS: [&str; 6] = ["apt-get", "export", "docker", "kubectl", "helm", "bash"];
 
 fn all_blocks() -> Vec<Block> {
     let pages = blocks::pages();
@@ -112,6 +115,11 @@ fn restores_and_a_recovery_are_as_their_page_shows_them() {
 }
 
 #[test]
+fn a_switch_of_regions_is_as_its_page_shows_it() {
+    run_marked(&Sandbox::new(None), REGIONS);
+}
+
+#[test]
 fn the_shop_is_as_its_page_shows_it() {
     let (sandbox, shop) = (Sandbox::new(None), blocks::root().join("examples/shop"));
     sandbox.succeed(&format!("mkdir examples; cp -r '{}' examples", shop.display()));
@@ -138,7 +146,7 @@ fn run_marked(sandbox: &Sandbox, mark: &str) {
 fn commands_that_cannot_run_here_have_valid_arguments() {
     let blocks = all_blocks();
     let runs = |block: &Block| {
-        ["", OLD, SECURE, BACKUP, SHOP, "http", "sql"].contains(&block.needs.as_str())
+        ["", OLD, SECURE, BACKUP, REGIONS, SHOP, "http", "sql"].contains(&block.needs.as_str())
     };
     let marked = blocks.iter().filter(|block| block.is_shell() && !runs(block));
     let mut rejected = Vec::new();
@@ -223,7 +231,7 @@ fn data_on_pages_is_what_it_says() {
             }
             "toml" => settings_error(&block.text),
             "rust" if !rust::is_tested(&block) => Some("no test runs this".to_owned()),
-            "rust" | "sh" | "console" | "text" | "hex" | "python" | "js" | "sql" => None,
+            "rust" | "sh" | "console" | "text" | "hex" | "python" | "js" | "sql" | "yaml" => None,
             // `scripts/kafka/migrate.py` gives this one to MirrorMaker.
             "properties" if block.location.starts_with("docs/migrating.md") => None,
             other => Some(format!("what is `{other}`?")),

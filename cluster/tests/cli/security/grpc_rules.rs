@@ -47,7 +47,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("ListTransactions ListMoves DescribeTraffic DescribeLatency", "", "describe cluster"),
     ("DescribeBackup", "", "describe cluster"),
     ("BackUp", "", "cluster-action cluster"),
-    ("Restore RestoreWith BeginBackup", "", "cluster-action cluster, alter cluster"),
+    ("Restore RestoreWith BeginBackup HandOver", "", "cluster-action cluster, alter cluster"),
     ("MoveReplicas CancelMove Verify", "1=t", "cluster-action cluster"),
     ("Explain", "1{ 1=bob 2=all 3=cluster }", "describe cluster"),
     ("InitCluster FinalizeLevel PlaceReplicas MoveLeader", "", "cluster-action cluster"),

@@ -229,6 +229,9 @@ fn skip_complete_erasures(metadata: &mut MetadataState) {
 }
 
 impl BackupRecord {
+    /// The successor from a hand-over until a cluster has taken over. It sorts before all others.
+    pub const AWAITED_SUCCESSOR: ClusterId = ClusterId(Uuid::nil());
+
     /// The folders that this cluster has taken over from, and that still exist.
     pub fn predecessors(&self) -> impl Iterator<Item = ClusterId> {
         self.sources.iter().filter(|(_, source)| source.is_predecessor).map(|(folder, _)| *folder)

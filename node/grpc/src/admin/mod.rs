@@ -169,6 +169,13 @@ impl Admin for AdminService {
         answer(backup::begin(&context_of(&request), &request.get_ref().store).boxed().await)
     }
 
+    async fn hand_over(
+        &self,
+        request: Request<v1::HandOverRequest>,
+    ) -> Result<Response<v1::BackupStatus>, Status> {
+        answer(backup::hand_over(&context_of(&request)).boxed().await)
+    }
+
     async fn describe_integrity(
         &self,
         request: Request<v1::DescribeIntegrityRequest>,
