@@ -10,7 +10,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
   test-http sim zoo bench bench-http bench-peers bench-plan bench-transactions microbench \
   bench-backup bench-compaction bench-counts bench-rules bench-sql manual sql test-sql fmt \
-  lint verify
+  lint verify test-kubernetes
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
@@ -30,7 +30,7 @@ sql: deps ## target/dist/quipu-sql, optimised; it takes longer than the other tw
 	install -D target/sql/release/quipu-sql $(TARGET_DIR)/dist/quipu-sql
 
 package: export QUIPU_DEPS_PACKAGE = 1
-package: dist sql ## target/package: a .deb and a .tar.gz with all programs
+package: dist sql ## target/package: a .deb, a .tar.gz and an image with all programs
 	bash scripts/package/build.sh $(TARGET_DIR)/dist
 
 # Dev builds: they compile in less than half the time, and `make test` reuses them.
@@ -77,6 +77,10 @@ test-kafka: deps ## compare answers with a real Kafka broker, and migrate from i
 test-http: deps ## the HTTP API, its clients and the console; ARGS go to pytest
 	cargo build --locked --workspace --bins
 	QUIPU_BIN=$(TARGET_DIR)/debug bash scripts/scenes.sh $(ARGS)
+
+test-kubernetes: deps ## the image and the chart on a real Kubernetes; needs root
+	cargo build --locked --workspace --bins
+	QUIPU_BIN=$(TARGET_DIR)/debug bash scripts/kubernetes/test.sh $(ARGS)
 
 test-sql: deps ## quipu-sql beside PostgreSQL, and with its clients; ARGS go to pytest
 	cargo build --locked --workspace --bins

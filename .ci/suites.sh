@@ -6,8 +6,8 @@
 readonly TURNS=(
   "power-cuts s3 s3-faults kafka-transactions checkers plans"
   "upgrade-0.3 upgrade-acting kafka-versions kafka-compare"
-  "upgrade-6e76ded6 kafka-connect kafka-logins"
-  "kafka-clients transaction-kills kafka-tools"
+  "upgrade-6e76ded6 kafka-connect kafka-logins racks kubernetes"
+  "kafka-clients transaction-kills kafka-tools s3-switch"
   "zoo"
   "kafka-migration kafka-streams kafka-flink package client-packages"
   "sql openapi console"
@@ -130,6 +130,8 @@ scenes() {
 }
 
 suite_console() { scenes test_console.py; }
+suite_racks() { need prometheus --version && scenes test_racks.py -rP; }
+suite_kubernetes() { QUIPU_BIN=$BIN bash scripts/kubernetes/test.sh; }
 suite_openapi() { scenes test_openapi.py -rP; }
 suite_client_packages() { scenes test_packages.py; }
 
@@ -149,6 +151,7 @@ suite_kafka_tools() { python_suite scripts/clients/tools.py "$BIN"; }
 suite_kafka_transactions() { python_suite scripts/clients/transactions.py "$BIN"; }
 suite_kafka_versions() { python_suite scripts/clients/versions.py "$BIN"; }
 suite_s3() { python_suite scripts/backup "$BIN" disaster; }
+suite_s3_switch() { python_suite scripts/backup "$BIN" switch; }
 suite_s3_faults() { python_suite scripts/backup "$BIN" faults --seed "$SEED"; }
 suite_transaction_kills() { python_suite scripts/clients/transaction_kills.py "$BIN"; }
 

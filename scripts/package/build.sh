@@ -3,6 +3,7 @@
 #
 #   quipu_VERSION_ARCHITECTURE.deb       where dpkg-deb and dpkg-shlibdeps are
 #   quipu-VERSION-linux-MACHINE.tar.gz   the same files for everybody else, to unpack in /usr/local
+#   quipu-VERSION-image-ARCHITECTURE.tar a container image, where the .deb is made
 #
 # The programs print their manual pages, completions and settings themselves, so none can be stale.
 # The same programs give the same bytes: every time in the packages is the commit's.
@@ -106,6 +107,8 @@ make_tree "$scratch/tree"
 make_tar "$scratch/tree"
 if command -v dpkg-deb >/dev/null && command -v dpkg-shlibdeps >/dev/null; then
   make_deb "$scratch"
+  bash scripts/package/image.sh "$PROGRAMS" "quipu:$version" \
+    "$OUT/quipu-$version-image-$(dpkg --print-architecture).tar"
 else
-  echo "package: no .deb; it needs dpkg-deb and dpkg-shlibdeps (Debian: apt-get install dpkg-dev)"
+  echo "package: no .deb and no image; they need Debian and its package dpkg-dev"
 fi

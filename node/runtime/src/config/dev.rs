@@ -1,6 +1,6 @@
 //! The settings of `quipud --dev`, which needs none and may have the system choose its ports.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use super::error::Origin;
 use super::node_config::{InvalidConfigError, NodeConfig, invalid};
@@ -30,12 +30,32 @@ impl NodeConfig {
 }
 
 pub(super) fn defaults() -> Vec<RawSetting> {
-    let raw = |(key, value): (&str, &str)| RawSetting {
-        key: key.to_owned(),
-        value: value.to_owned(),
-        origin: Origin::Default,
-    };
-    DEFAULTS.map(raw).into()
+    DEFAULTS.map(|(key, value)| default(key, value)).into()
+}
+
+/// If gRPC listens on all interfaces, as in a container, so do the others. Clients reach them at
+/// the same ports of their own host.
+pub(super) fn defaults_in_container(listen: SocketAddr) -> [RawSetting; 3] {
+    [
+        default("api-listen", SocketAddr::new(listen.ip(), 9600)),
+        default("kafka-listen", SocketAddr::new(listen.ip(), 9092)),
+        default("advertise", loopback(listen)),
+    ]
+}
+
+pub(super) fn advertise_kafka_on_loopback(config: &mut NodeConfig) {
+    let wildcard = config.kafka_listen.filter(|it| it.ip().is_unspecified() && it.port() > 0);
+    if let Some(listen) = wildcard {
+        config.kafka_advertise.get_or_insert(loopback(listen).into());
+    }
+}
+
+fn loopback(listen: SocketAddr) -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, listen.port()).into()
+}
+
+fn default(key: &str, value: impl ToString) -> RawSetting {
+    RawSetting { key: key.to_owned(), value: value.to_string(), origin: Origin::Default }
 }
 
 /// Checks the configuration as it will be once each port 0 has been bound.
@@ -67,6 +87,15 @@ mod tests {
         let mut config = loaded("quipud --dev").unwrap();
         let addresses = Vec::from_iter(config.first_listeners().map(|it| it.to_string()));
         assert_eq!(addresses, ["127.0.0.1:9400", "127.0.0.1:9600", "127.0.0.1:9092"]);
+    }
+
+    #[test]
+    fn in_a_container_all_listeners_are_open_and_advertise_the_loopback_address() {
+        let mut config = loaded("quipud --dev --listen 0.0.0.0:1 --api-listen 0.0.0.0:2").unwrap();
+        let addresses = Vec::from_iter(config.first_listeners().map(|it| it.to_string()));
+        assert_eq!(addresses, ["0.0.0.0:1", "0.0.0.0:2", "0.0.0.0:9092"]);
+        assert_eq!(config.advertise.to_string(), "127.0.0.1:1");
+        assert_eq!(config.kafka_address().unwrap().to_string(), "127.0.0.1:9092");
     }
 
     #[test]

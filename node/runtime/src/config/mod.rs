@@ -145,6 +145,14 @@ impl Loaded {
                 return Err(ConfigError::Missing { key: setting.key, variable });
             }
         }
+        if self.dev && self.config.listen.ip().is_unspecified() && self.config.listen.port() > 0 {
+            for raw in dev::defaults_in_container(self.config.listen) {
+                if self.origin(&raw.key) == Origin::Default {
+                    self.apply(raw)?;
+                }
+            }
+            dev::advertise_kafka_on_loopback(&mut self.config);
+        }
         if !self.origins.contains_key("advertise") {
             self.config.advertise = self.config.listen.into();
             self.origins.insert("advertise", Origin::Follows("listen"));

@@ -1,0 +1,1 @@
+../../../docs/operating/cluster-alerts.yaml

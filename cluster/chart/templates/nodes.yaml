@@ -1,0 +1,126 @@
+{{- $labels := include "quipu.labels" (list . "node") }}
+{{- $closed := and .Values.tls.secret (eq .Values.tls.security "closed") }}
+{{- $scheme := ternary "HTTPS" "HTTP" (not (empty $closed)) }}
+{{- $host := printf "$(POD).%s" (include "quipu.domain" .) }}
+{{- $config := dict "listen" "0.0.0.0:9400" "advertise" (printf "%s:9400" $host) }}
+{{- $_ := set $config "join" (include "quipu.nodes" .) }}
+{{- $_ = merge $config (dict "http-listen" "0.0.0.0:9500" "api-listen" "0.0.0.0:9600") }}
+{{- $_ = merge $config (dict "data-dir" "/var/lib/quipu/data" "log-format" "json") }}
+{{- $listen := "0.0.0.0:9092" }}
+{{- $advertise := printf "%s:9092" $host }}
+{{- with .Values.external.kafkaHost }}
+{{- if not (contains "{pod}" .) }}{{ fail "external.kafkaHost needs {pod}" }}{{ end }}
+{{- $listen = print $listen ",0.0.0.0:9093" }}
+{{- $advertise = printf "%s,%s:9093" $advertise (replace "{pod}" "$(POD)" .) }}
+{{- end }}
+{{- $_ = merge $config (dict "kafka-listen" $listen "kafka-advertise" $advertise) }}
+{{- with .Values.external.httpOrigins }}{{ $_ = set $config "api-origins" (join "," .) }}{{ end }}
+{{- if .Values.tls.secret }}
+{{- $_ = set $config "security" .Values.tls.security }}
+{{- range $name, $file := dict "authority" "ca.crt" "certificate" "tls.crt" "key" "tls.key" }}
+{{- $_ = set $config (print "tls-" $name) (print "/etc/quipu/tls/" $file) }}
+{{- end }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  serviceName: {{ .Release.Name }}
+  replicas: {{ .Values.replicas }}
+  # Started one by one, the nodes would wait for a majority for ever.
+  podManagementPolicy: Parallel
+  # Clients need this time to find a pod's new address, before the next one is replaced.
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- $labels | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "quipu.pod" . | nindent 6 }}
+      serviceAccountName: {{ .Values.serviceAccountName | quote }}
+      {{- if .Values.spreadOverZones }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchLabels: {{- $labels | nindent 14 }}
+      {{- end }}
+      {{- if not .Values.shareWorkers }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- $labels | nindent 18 }}
+      {{- end }}
+      containers:
+        - name: quipud
+          {{- include "quipu.container" . | nindent 10 }}
+          command:
+            - sh
+            - -c
+            - |
+              [ -n "$ZONE" ] || echo "this pod has no label of its zone, so the node has no rack"
+              export QUIPUD_NODE_ID=$((${POD##*-} + 1)) QUIPUD_RACK="${QUIPUD_RACK:-${ZONE:-none}}"
+              exec quipud
+          {{- with .Values.store.secret }}
+          envFrom: [{ secretRef: { name: {{ quote . }} } }]
+          {{- end }}
+          env:
+            - name: POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: ZONE
+              valueFrom:
+                fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
+            {{- include "quipu.clientEnv" . | nindent 12 }}
+            {{- range $name, $value := mergeOverwrite $config .Values.config }}
+            - name: QUIPUD_{{ $name | upper | replace "-" "_" }}
+              value: {{ include "quipu.text" $value | quote }}
+            {{- end }}
+          ports:
+            - { name: grpc, containerPort: 9400 }
+            - { name: kafka, containerPort: 9092 }
+            - { name: api, containerPort: 9600 }
+            - { name: metrics, containerPort: 9500 }
+          # A node answers here even while it recovers.
+          livenessProbe:
+            httpGet: { path: /healthz, port: metrics, scheme: {{ $scheme }} }
+            timeoutSeconds: 5
+            failureThreshold: 6
+          # Ready means caught up, so that the next pod may be stopped.
+          readinessProbe:
+            httpGet: { path: /readyz, port: metrics, scheme: {{ $scheme }} }
+            periodSeconds: 2
+            timeoutSeconds: 5
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - { name: data, mountPath: /var/lib/quipu }
+      {{- with .Values.tls.secret }}
+            - { name: tls, mountPath: /etc/quipu/tls }
+      volumes: [{ name: tls, secret: { secretName: {{ quote . }} } }]
+      {{- end }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests: { storage: {{ .Values.storage.size | quote }} }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- $labels | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
