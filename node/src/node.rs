@@ -223,7 +223,14 @@ impl Node {
         self.readiness.send_replace(Readiness::NotReady("it is stopping".into()));
         if let Some(cluster_node) = self.bootstrap.cluster_node() {
             background::finish(&self.ctx).await;
-            cluster_node.hand_over(Instant::now() + limits::STOP_WITHIN / 2).await;
+            let deadline = Instant::now() + limits::STOP_WITHIN / 2;
+            cluster_node.hand_over(deadline).await;
+            if cluster_node.metrics().kafka_connections.get() > 0
+                && cluster_node.metadata().members().nth(1).is_some()
+            {
+                tokio::time::sleep_until(deadline.min(Instant::now() + limits::STOP_LINGER)).await;
+                cluster_node.hand_over(deadline).await;
+            }
         }
         self.shut_down().await;
     }

@@ -47,6 +47,7 @@ async fn accept(listeners: Vec<Listener>, ctx: Arc<RequestContext>) {
             Ok(permit) => {
                 last_logged = None;
                 node_runtime::env::spawn(async move {
+                    let _counted = ctx.node_ctx.metrics.kafka_connections.hold(1);
                     connection::serve(socket, ctx).await;
                     drop(permit);
                 });

@@ -80,6 +80,9 @@ pub const IDLE_THREAD_KEPT: Duration = Duration::from_millis(1_500);
 /// Time for transferring leaderships and closing the store at shutdown. Anything unfinished is
 /// recovered as after a crash. Service managers wait longer (systemd: 90 s, Kubernetes: 30 s).
 pub const STOP_WITHIN: Duration = Duration::from_secs(10);
+/// How long a node that stops still tells Kafka clients the new leaders. Otherwise they reconnect,
+/// and wait for 30 s if its address has vanished meanwhile, as a pod's does.
+pub const STOP_LINGER: Duration = Duration::from_secs(1);
 
 /// Time for requests in flight to complete when the node stops.
 pub const CALLS_END_WITHIN: Duration = Duration::from_millis(200);

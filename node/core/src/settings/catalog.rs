@@ -148,7 +148,8 @@ pub(super) const BACKUP_WINDOW: Definition =
 pub(super) const BALANCE: Definition =
     stored("balance", "leaders", Word(&["off", "leaders", "all"]))
         .effect("What the cluster moves by itself: nothing, leaderships, or also replicas.");
-pub(super) const BALANCE_DELAY: Definition = stored("balance.delay.ms", "20000", Long(100))
+/// Longer than the 30 s for which a Kafka client may try the old address of a node that has moved.
+pub(super) const BALANCE_DELAY: Definition = stored("balance.delay.ms", "32000", Long(100))
     .effect("How long a node must be up, and an imbalance last, before anything is moved.");
 pub(super) const BALANCE_DEAD_AFTER: Definition =
     stored("balance.dead.after.ms", "1800000", Long(1_000))

@@ -54,6 +54,7 @@ pub struct Metrics {
     pub latency_targets_missed: GaugeMetric,
     /// Flows of which admission control held requests back in the last window.
     pub flows_held: GaugeMetric,
+    pub kafka_connections: GaugeMetric,
 }
 
 /// Client appends, counted on the partition's leader.
@@ -233,6 +234,7 @@ impl Metrics {
             latency_targets_missed: registrar
                 .gauge("latency_targets_missed", "Topics whose p99 is above their target"),
             flows_held: registrar.gauge("flows_held", "Flows of bulk work that are held back"),
+            kafka_connections: registrar.gauge("kafka_connections", "Connections of Kafka clients"),
             registry: Arc::new(registry),
         }
     }
