@@ -10,7 +10,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
   test-http sim zoo bench bench-http bench-peers bench-plan bench-transactions microbench \
   bench-backup bench-compaction bench-counts bench-rules bench-sql manual sql test-sql fmt \
-  lint verify test-kubernetes
+  lint verify test-kubernetes package-arm64
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
@@ -32,6 +32,10 @@ sql: deps ## target/dist/quipu-sql, optimised; it takes longer than the other tw
 package: export QUIPU_DEPS_PACKAGE = 1
 package: dist sql ## target/package: a .deb, a .tar.gz and an image with all programs
 	bash scripts/package/build.sh $(TARGET_DIR)/dist
+
+package-arm64: export QUIPU_DEPS_PACKAGE = 1
+package-arm64: deps ## the same for arm64, on an amd64 Debian
+	bash scripts/package/arm64.sh $(ARGS)
 
 # Dev builds: they compile in less than half the time, and `make test` reuses them.
 demo: deps ## start a local cluster, append, kill a node, read all back

@@ -131,9 +131,13 @@ scenes() {
 
 suite_console() { scenes test_console.py; }
 suite_racks() { need prometheus --version && scenes test_racks.py -rP; }
-suite_kubernetes() { QUIPU_BIN=$BIN bash scripts/kubernetes/test.sh; }
 suite_openapi() { scenes test_openapi.py -rP; }
 suite_client_packages() { scenes test_packages.py; }
+
+# By hand an append may take 2 s. Here the simulator is being built beside it.
+suite_kubernetes() {
+  QUIPU_BIN=$BIN APPEND_SECONDS_MAX=10 bash scripts/kubernetes/test.sh
+}
 
 python_suite() {
   need python3 --version

@@ -8,12 +8,13 @@
 # that it depends on; a finished directory appears by rename, so what exists is whole.
 #
 # Called by scripts/deps.sh. Changes nothing when the archive and the file are there.
+# A build for another processor sets CXX, and names another file.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 # More units use more processors and parse the same headers more often.
 readonly UNIT_COUNT=6
-readonly CONFIG_FILE=.cargo/rocksdb.toml
+readonly CONFIG_FILE=${1:-.cargo/rocksdb.toml}
 readonly CXX=${CXX:-g++}
 
 fail() {
@@ -45,9 +46,9 @@ compiler_flags() {
     -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT \
     -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT \
     "-I$crate/rocksdb" "-I$crate/rocksdb/include" "-I$crate"
-  case $(uname -m) in
-    x86_64) printf '%s\n' -msse4.2 -mpclmul ;;
-    aarch64) printf '%s\n' -march=armv8-a+crc+crypto ;;
+  case $("$CXX" -dumpmachine) in
+    x86_64-*) printf '%s\n' -msse4.2 -mpclmul ;;
+    aarch64-*) printf '%s\n' -march=armv8-a+crc+crypto ;;
   esac
 }
 

@@ -21,7 +21,7 @@ OLD, NEW = (f"registry.example/quipu:{tag}" for tag in ("old", "new"))
 WAIT = ["--wait", "--timeout", "5m"]
 # Three workers on two cores.
 SMALL = ["--set", "shareWorkers=true,resources=null,storage.className=local,storage.size=1Gi"]
-APPEND_SECONDS_MAX = 2
+APPEND_SECONDS_MAX = float(os.environ.get("APPEND_SECONDS_MAX", 2))
 VOLUME_NUMBERS = itertools.count()
 
 
@@ -114,6 +114,15 @@ def replicas_by_node():
     return Counter(node for it in partitions for node in it["replicas"])
 
 
+def test_misspelt_values_are_refused_and_others_are_passed_as_they_are():
+    template = ["template", "events", CHART, "--set", "image=x", "--set"]
+    for values in ("tls.secretName=a", "replica=5", "replicas=2", "tls.security=required"):
+        with pytest.raises(AssertionError, match="schema"):
+            helm(*template, values)
+    rendered = run("helm", *template, "settings.backup.interval.ms=1000,config.log-levl=null")
+    assert "'backup.interval.ms'='1000'" in rendered and "LEVL" not in rendered
+
+
 def test_the_image_is_a_node_for_development():
     kubectl("run", "dev", "--image", NEW, "--", "--dev")
     eventually(lambda: '"kafka":"127.0.0.1:9092"' in kubectl("logs", "dev"))
@@ -170,7 +179,7 @@ def test_no_append_fails_or_waits_while_the_cluster_is_operated():
         with step("scale to 3"):
             upgrade("replicas=3")
         with pytest.raises(AssertionError, match="pre-upgrade hooks failed"):
-            upgrade("replicas=2")
+            upgrade("replicas=1")
         assert is_whole(3)
         acknowledged = set(load.acknowledged)
         eventually(lambda: acknowledged <= load.consumed)

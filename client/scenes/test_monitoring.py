@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
+from confluent_kafka import Producer
 
 from cluster import BIN, ROOT, Cluster, until
 
@@ -86,6 +87,24 @@ def test_lag_is_a_series_while_it_is_known_and_measuring_it_wakes_no_partition(o
         found = until(lambda: critical in (it := series(own, other)) and lag not in it and it)
     assert found["quipu_group_lag_records" + labels] == 4
     assert f'quipu_topic_bytes{{topic="{single}"}}' not in found
+
+
+def test_a_transactions_marker_is_no_lag_in_seconds(own):
+    topic = own.topic(1)
+    servers = f"127.0.0.1:{own.nodes()[0]['kafka_port']}"
+    producer = Producer({"bootstrap.servers": servers, "transactional.id": "exact"})
+    producer.init_transactions()
+    producer.begin_transaction()
+    for value in (b"1", b"2"):
+        producer.produce(topic, value)
+    producer.commit_transaction()
+    lag = f'quipu_group_lag_seconds{{group="exact",topic="{topic}"}}'
+    commit = ["group", "commit", "exact", "--topic", topic, "-p", 0, "--offset"]
+    own.quipu(*commit, 1)
+    until(lambda: series(own).get(lag, 0) > 1)
+    own.quipu(*commit, 2)
+    found = until(lambda: (it := series(own))[lag] == 0 and it)
+    assert found[lag.replace("seconds", "records")] == 1
 
 
 def test_dead_letters_show_everywhere_until_they_are_dropped(own):

@@ -14,9 +14,16 @@ PROGRAMS=$(realpath "$1")
 readonly PROGRAMS
 readonly OUT=${CARGO_TARGET_DIR:-target}/package
 
+# shellcheck source=scripts/package/architecture.sh
+source scripts/package/architecture.sh
+
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || echo 0)}
 export SOURCE_DATE_EPOCH
 umask 022
+
+run() {
+  "${emulator[@]}" "$PROGRAMS/$1" "${@:2}"
+}
 
 # Fills a folder that is to become /usr or /usr/local.
 make_tree() {
@@ -24,27 +31,27 @@ make_tree() {
   mkdir -p "$tree"/{bin,lib/systemd/system} "$share"/man/man{1,8} \
     "$share"/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d,doc/quipu}
   for name in quipu quipud; do
-    strip -o "$tree/bin/$name" "$PROGRAMS/$name"
+    "$strip" -o "$tree/bin/$name" "$PROGRAMS/$name"
   done
   if [ -e "$PROGRAMS/quipu-sql" ]; then
-    strip -o "$tree/bin/quipu-sql" "$PROGRAMS/quipu-sql"
+    "$strip" -o "$tree/bin/quipu-sql" "$PROGRAMS/quipu-sql"
   else
     echo "package: without quipu-sql, which is not in $PROGRAMS"
   fi
-  "$PROGRAMS/quipu" man "$share/man/man1"
-  "$PROGRAMS/quipud" --generate man >"$share/man/man8/quipud.8"
+  run quipu man "$share/man/man1"
+  run quipud --generate man >"$share/man/man8/quipud.8"
   gzip -9n "$share"/man/man?/*
   for name in "quipu completions" "quipud --generate"; do
     # shellcheck disable=SC2086 # a program and its argument
     for shell in bash zsh fish; do
-      "$PROGRAMS/"$name $shell >"$tree/$shell"
+      run $name $shell >"$tree/$shell"
     done
     name=${name%% *}
     mv "$tree/bash" "$share/bash-completion/completions/$name"
     mv "$tree/zsh" "$share/zsh/site-functions/_$name"
     mv "$tree/fish" "$share/fish/vendor_completions.d/$name.fish"
   done
-  "$PROGRAMS/quipud" --generate settings >"$share/doc/quipu/quipud.env"
+  run quipud --generate settings >"$share/doc/quipu/quipud.env"
   cp docs/operating/quipud.service "$tree/lib/systemd/system/"
   { cat LICENSE && bash scripts/package/notices.sh && cat node/console/dist/licences.txt; } \
     >"$share/doc/quipu/copyright"
@@ -57,7 +64,7 @@ same_times() {
 
 make_tar() {
   local tree=$1 name
-  name=quipu-$version-linux-$(uname -m)
+  name=quipu-$version-linux-$machine
   same_times "$tree"
   tar -C "$tree" --sort=name --owner=0 --group=0 --numeric-owner --format=gnu \
     --transform "s,^\.,$name," -c . | gzip -9n >"$OUT/$name.tar.gz"
@@ -69,11 +76,12 @@ library_packages() {
   local scratch=$1
   mkdir -p "$scratch/debian"
   echo 'Source: quipu' >"$scratch/debian/control"
-  (cd "$scratch" && dpkg-shlibdeps -O deb/usr/bin/*) | sed 's/^shlibs:Depends=//'
+  (cd "$scratch" && DEB_HOST_ARCH=$architecture dpkg-shlibdeps -O deb/usr/bin/*) |
+    sed "s/^shlibs:Depends=//; s/:$architecture\|-$architecture-cross//g"
 }
 
 make_deb() {
-  local scratch=$1 tree=$1/deb architecture libraries debian_version file
+  local scratch=$1 tree=$1/deb libraries debian_version file
   # What follows a hyphen would be Debian's own revision; after a tilde it comes before the release.
   debian_version=$(tr - '~' <<<"$version")
   mkdir -p "$tree"/{DEBIAN,etc/quipu}
@@ -81,7 +89,6 @@ make_deb() {
   mv "$tree/usr/share/doc/quipu/quipud.env" "$tree/etc/quipu/"
   # Debian's zsh looks here.
   mv "$tree/usr/share/zsh/site-functions" "$tree/usr/share/zsh/vendor-completions"
-  architecture=$(dpkg --print-architecture)
   libraries=$(library_packages "$scratch")
   cp scripts/package/{postinst,prerm,postrm} "$tree/DEBIAN/"
   chmod 755 "$tree"/DEBIAN/*
@@ -97,18 +104,18 @@ make_deb() {
   echo "package: $file"
 }
 
-version=$("$PROGRAMS/quipud" --version)
+version=$(run quipud --version)
 version=${version#quipud }
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
-rm -rf "$OUT"
+rm -f "$OUT"/*{"$architecture","$machine"}*
 mkdir -p "$OUT" "$scratch/tree"
 make_tree "$scratch/tree"
 make_tar "$scratch/tree"
 if command -v dpkg-deb >/dev/null && command -v dpkg-shlibdeps >/dev/null; then
   make_deb "$scratch"
   bash scripts/package/image.sh "$PROGRAMS" "quipu:$version" \
-    "$OUT/quipu-$version-image-$(dpkg --print-architecture).tar"
+    "$OUT/quipu-$version-image-$architecture.tar"
 else
   echo "package: no .deb and no image; they need Debian and its package dpkg-dev"
 fi

@@ -34,8 +34,7 @@ add_packages() {
 }
 
 add_programs() {
-  local name strip=strip
-  [ "$architecture" = "$(dpkg --print-architecture)" ] || strip=$machine-linux-gnu-strip
+  local name
   mkdir -p "$root"/{usr/local/bin,var/lib/quipu,tmp}
   chmod 1777 "$root/tmp"
   for name in quipud quipu quipu-sql; do
@@ -68,11 +67,8 @@ END
   "${tar[@]}" --owner=0 --group=0 -C "$scratch" -cf "$FILE" manifest.json config.json layer.tar
 }
 
-case $(readelf --file-header "$PROGRAMS/quipud") in
-  *AArch64*) architecture=arm64 machine=aarch64 ;;
-  *X86-64*) architecture=amd64 machine=x86_64 ;;
-  *) echo "image: $PROGRAMS/quipud is for neither amd64 nor arm64" >&2 && exit 1 ;;
-esac
+# shellcheck source=scripts/package/architecture.sh
+source "$(dirname "$0")/architecture.sh"
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch"' EXIT
 root=$scratch/root

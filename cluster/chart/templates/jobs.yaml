@@ -1,11 +1,20 @@
+{{/* Takes a prefix and settings. `--set` makes a table of each part of a name with dots. */}}
+{{- define "quipu.settings" }}
+{{- range $part, $value := last . }}
+{{- $name := print (first $) $part }}
+{{- if kindIs "map" $value }}{{ include "quipu.settings" (list (print $name ".") $value) }}
+{{- else if not (kindIs "invalid" $value) }}
+retry cluster set {{ include "quipu.word" $name }}={{ include "quipu.word" $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "quipu.setUp" -}}
 retry() { for _ in $(seq 300); do quipu ${LOGIN:-} "$@" && return; sleep 2; done; return 1; }
 {{- if .Release.IsInstall }}
 retry cluster init
 {{- end }}
-{{- range $name, $value := .Values.settings }}
-retry cluster set {{ include "quipu.word" $name }}={{ include "quipu.word" $value }}
-{{- end }}
+{{- include "quipu.settings" (list "" .Values.settings) }}
 {{- if .Values.sql.replicas }}
 retry cluster set sql.address={{ .Release.Name }}-sql.{{ .Release.Namespace }}.svc:5433
 {{- end }}

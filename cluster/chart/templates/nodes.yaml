@@ -31,8 +31,9 @@ spec:
   replicas: {{ .Values.replicas }}
   # Started one by one, the nodes would wait for a majority for ever.
   podManagementPolicy: Parallel
-  # Clients need this time to find a pod's new address, before the next one is replaced.
-  minReadySeconds: 10
+  # A Kafka client may try a pod's old address for this long, and needs the new one before the next
+  # pod hands its leaderships over.
+  minReadySeconds: 30
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
@@ -79,8 +80,10 @@ spec:
                 fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" }
             {{- include "quipu.clientEnv" . | nindent 12 }}
             {{- range $name, $value := mergeOverwrite $config .Values.config }}
+            {{- if not (kindIs "invalid" $value) }}
             - name: QUIPUD_{{ $name | upper | replace "-" "_" }}
               value: {{ include "quipu.text" $value | quote }}
+            {{- end }}
             {{- end }}
           ports:
             - { name: grpc, containerPort: 9400 }

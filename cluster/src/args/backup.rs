@@ -9,8 +9,8 @@ use quipu_query::position::Position;
 pub(crate) enum BackupCommand {
     /// Give the cluster an object store, and begin its continuous backup there
     Enable {
-        /// s3://BUCKET/FOLDER, gs://…, az://… or a directory that all nodes share [default for a
-        /// local cluster: objects in its folder]
+        /// s3://BUCKET/FOLDER, gs://…, az://… or a directory that all nodes share [default: the
+        /// present one, or for a local cluster objects in its folder]
         #[arg(value_parser = store)]
         store: Option<String>,
         /// Begin a new backup of what the nodes have, such as after the loss of the store

@@ -92,6 +92,11 @@ async fn disable(global: &GlobalArgs) -> anyhow::Result<()> {
 
 async fn enable(global: &GlobalArgs, store: Option<String>, anew: bool) -> anyhow::Result<()> {
     let dir = cluster_dir(global);
+    let admin = connect(global).await?.admin();
+    let store = match store {
+        None => Some(admin.backup_status().await?.store).filter(|own| !own.is_empty()),
+        named => named,
+    };
     let store = match store {
         Some(store) => store,
         None if global.nodes.is_empty() && dir.load()?.is_some() => {
@@ -99,7 +104,6 @@ async fn enable(global: &GlobalArgs, store: Option<String>, anew: bool) -> anyho
         }
         None => return usage("name the object store, such as s3://BUCKET/FOLDER"),
     };
-    let admin = connect(global).await?.admin();
     if anew {
         let old = admin.backup_status().await?;
         admin.begin_backup(&store).await?;

@@ -20,6 +20,7 @@ use crate::commands::{confirm, connect, connect_with, is_json};
 use crate::output::record::RecordFormat;
 
 const POLL: Duration = Duration::from_millis(100);
+const TRANSACTIONS_END_WITHIN: Duration = Duration::from_secs(60);
 
 pub(super) async fn hand_over(
     global: &GlobalArgs,
@@ -92,6 +93,12 @@ pub(super) async fn print_lost(
     let moment_ms =
         moment_ms.context("no topic of the successor was restored from this cluster")?;
     let since_ms = moment_ms.saturating_sub(look_back.as_millis().try_into()?);
+    let is_fenced = !old.admin().backup_status().await?.successor.is_empty();
+    if is_fenced {
+        // They can't go on, and would hold the reads back.
+        let ended = timeout(TRANSACTIONS_END_WITHIN, end_transactions(&old.admin())).await;
+        ended.context("transactions stay open; see `quipu transaction ls`")??;
+    }
     let printer = Printer::new(RecordFormat::Json, None);
     let mut search = Search { old, new, since_ms, printer, count: 0 };
     // Each cluster has an audit of its own, with the same id.
@@ -103,12 +110,6 @@ pub(super) async fn print_lost(
         }
     }
     note(&format!("records lost by the restore as of {}: {}", Moment(moment_ms), search.count));
-    ensure_fenced(&search.old).await
-}
-
-/// Fails while the old cluster can still acknowledge appends, which the list would lack.
-async fn ensure_fenced(old: &Client) -> anyhow::Result<()> {
-    let is_fenced = !old.admin().backup_status().await?.successor.is_empty();
     ensure!(is_fenced, "this cluster is not fenced, so it may acknowledge more");
     Ok(())
 }

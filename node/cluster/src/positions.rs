@@ -126,8 +126,12 @@ impl Positions<'_> {
         let offset = offset.unwrap_or(0).max(end.log_start);
         let appended_at =
             if offset < end.high_watermark { partition.entry_time_at(offset).await } else { None };
-        let waiting_ms =
+        let mut waiting_ms =
             appended_at.map_or(0, |at| self.host.clock().now_ms().saturating_sub(at.ms()));
+        // A consumer that commits each record's offset never passes the last marker.
+        if waiting_ms >= 1_000 && partition.has_no_records_from(offset, deadline).boxed().await {
+            waiting_ms = 0;
+        }
         Some(MeasuredPosition {
             log_start: end.log_start,
             high_watermark: end.high_watermark,

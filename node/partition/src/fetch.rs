@@ -7,7 +7,8 @@ use node_core::blocks::Stamp;
 use node_core::cause::Cause;
 use node_core::partition::Aborted;
 use node_core::zoo::{self, Bug};
-use tokio::time::Instant;
+use quipu_batch::BatchHeader;
+use tokio::time::{Instant, timeout_at};
 
 use super::Partition;
 use super::barrier::{Level, ReadError};
@@ -217,6 +218,28 @@ impl Partition {
                 staleness = self.lag();
             }
         }
+    }
+
+    /// Whether a few offsets before the end have only transaction markers and aborted records.
+    pub async fn has_no_records_from(&self, offset: u64, deadline: Instant) -> bool {
+        if self.view().high_watermark.saturating_sub(offset) > limits::LAG_OF_MARKERS_MAX {
+            return false;
+        }
+        let query = FetchQuery {
+            offset,
+            bytes_max: 64 << 10,
+            bytes_min: 1,
+            wait_until: Instant::now(),
+            level: Level::Committed,
+            isolation: Isolation::Native,
+            deadline,
+        };
+        let Ok(Ok(fetched)) = timeout_at(deadline, self.fetch(query)).await else { return false };
+        let mut rest = &fetched.record_set[..];
+        while let Some(header) = BatchHeader::parse(rest).ok().filter(BatchHeader::is_control) {
+            rest = rest.get(header.size_bytes()..).unwrap_or_default();
+        }
+        rest.is_empty() && fetched.next_offset >= fetched.high_watermark
     }
 
     /// Fetches with a private memory budget.

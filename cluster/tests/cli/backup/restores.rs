@@ -74,7 +74,7 @@ fn a_hand_over_refuses_appends_until_a_new_backup_and_the_successor_has_all_befo
     old.succeed(&words("cluster set backup.interval.ms=1000"), "");
     until(|| old.succeed(&["backup", "status"], "").contains("has taken over"));
     assert!(old.fail(&append, "late\n").contains("has taken over"));
-    old.succeed(&["backup", "enable", "--anew"], "");
+    assert!(old.succeed(&["backup", "enable", "--anew"], "").contains(store.to_str().unwrap()));
     old.succeed(&append, "again\n");
 }
 

@@ -61,6 +61,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("leave", "", "read group:g"),
     ("describe_group list_offsets", "", "describe group:g"),
     ("delete_group", "", "delete group:g"),
+    ("metrics", "", "describe cluster"),
     ("health list_nodes traffic latency backup integrity describe_access", "", "describe cluster"),
 ];
 

@@ -101,7 +101,9 @@ pub fn node_status(
         Some(NodeState::Removing) => Phase::Removing,
         Some(NodeState::Drained) if leads_movable => Phase::Draining,
         Some(NodeState::Drained) => Phase::Drained,
-        Some(NodeState::Active) if is_joining(metadata, cluster_report, node) => Phase::Joining,
+        Some(NodeState::Active) if status.alive && is_joining(metadata, cluster_report, node) => {
+            Phase::Joining
+        }
         Some(NodeState::Active) => Phase::Active,
     };
     if status.phase != Phase::Removing {

@@ -311,7 +311,7 @@ impl Wait {
             ),
             Wait::Unsteady(node) => (
                 format!("node {node} is down, or has only just returned"),
-                "start it; it counts as dead after balance.dead.after.ms",
+                "start it if it is down; it counts as dead after balance.dead.after.ms",
             ),
             Wait::NotActive(node) => (
                 format!("node {node} is drained or being removed"),
