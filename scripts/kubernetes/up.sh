@@ -14,7 +14,10 @@ export PATH=$PATH:$TOOLS/k8s/bin:$TOOLS/dns/bin:$TOOLS/root/usr/bin
 unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
 
 retry() {
-  for _ in $(seq 180); do "$@" &>/dev/null && return || sleep 1; done
+  for _ in $(seq 180); do
+    if "$@" &>/dev/null; then return; fi
+    sleep 1
+  done
   "$@"
 }
 
