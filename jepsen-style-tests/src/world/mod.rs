@@ -110,6 +110,8 @@ impl World {
             .tick_duration(Duration::from_millis(plan.tick_ms))
             .min_message_latency(Duration::from_millis(plan.latency_min_ms))
             .max_message_latency(Duration::from_millis(plan.latency_max_ms))
+            // turmoil never frees the port of a refused connection, and a retry storm makes many.
+            .ephemeral_ports(10_000..=65_535)
             .tcp_capacity(TCP_SEGMENTS)
             .enable_random_order()
             .build();
