@@ -209,7 +209,8 @@ impl Liveness {
             let is_up = |node| !round.found_dead.contains(&node);
             let acknowledged = activity.raft().acknowledged_within(is_up);
             let idle = activity.idle();
-            let is_idle = idle >= limits::QUIESCE_AFTER;
+            let transferring_for = activity.raft().transferring_for(lead.term);
+            let is_idle = idle >= limits::QUIESCE_AFTER && transferring_for.is_none();
             let is_replicated = is_replicated(&status, summary, is_up);
             let unanswered_for = leading.unanswered_for(quorum_age(summary));
             let needs_heartbeats =
@@ -222,7 +223,8 @@ impl Liveness {
                 if needs_heartbeats && quiet.min(unconfirmed) >= round.heartbeat_interval {
                     round.heartbeats_due.push((last, activity.clone()));
                 }
-                lead.stalled = Some(unanswered_for > round.timing.election);
+                let stuck_for = unanswered_for.max(transferring_for.unwrap_or_default());
+                lead.stalled = Some(stuck_for > round.timing.election);
                 round.active.push(lead);
                 activity.check_again();
                 return None;

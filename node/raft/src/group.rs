@@ -143,6 +143,8 @@ pub struct RaftGroup {
     pub(super) shared: Arc<SharedLimits>,
     tasks: Arc<TaskGroup>,
     pub(super) pause: ProposalPause,
+    /// The term and the start of the last transfer of this replica's leadership.
+    pub(super) transfer_began: parking_lot::Mutex<Option<(u64, tokio::time::Instant)>>,
     rounds: ReadRounds,
     confirmer: Confirmer,
     pub(super) closing: Closing,
@@ -217,6 +219,7 @@ impl RaftGroup {
             notices,
             readers,
             transfers,
+            transfer_began: parking_lot::Mutex::default(),
             outranked_term: AtomicU64::new(0),
         })
     }

@@ -65,6 +65,13 @@ impl RaftGroup {
         self.pause.0.borrow().is_some_and(|until| Instant::now() < until)
     }
 
+    /// How long ago the leader of `term` began a transfer. If its target never hears of it, the
+    /// leader takes no writes and sends no heartbeats until the next election.
+    pub fn transferring_for(&self, term: u64) -> Option<Duration> {
+        let began = *self.transfer_began.lock();
+        began.filter(|(began_in, _)| *began_in == term).map(|(_, at)| at.elapsed())
+    }
+
     /// Starts the transfer, but only if `to` has the whole log: openraft stops accepting writes at
     /// once, and only another election undoes that.
     async fn transfer_leader(&self, to: ReplicaId) -> Result<(), RaftGroupError> {
@@ -77,6 +84,9 @@ impl RaftGroup {
         }
         if is_behind(&status, to) {
             return Err(RaftGroupError::NoQuorum);
+        }
+        if self.transferring_for(status.term).is_none() {
+            *self.transfer_began.lock() = Some((status.term, Instant::now()));
         }
         self.raft().trigger().transfer_leader(to.0).await.map_err(stopped)
     }
