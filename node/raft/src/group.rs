@@ -144,7 +144,7 @@ pub struct RaftGroup {
     tasks: Arc<TaskGroup>,
     pub(super) pause: ProposalPause,
     /// The term and the start of the last transfer of this replica's leadership.
-    pub(super) transfer_began: parking_lot::Mutex<Option<(u64, tokio::time::Instant)>>,
+    pub(super) transfer_began: parking_lot::Mutex<Option<(u64, Instant)>>,
     rounds: ReadRounds,
     confirmer: Confirmer,
     pub(super) closing: Closing,
