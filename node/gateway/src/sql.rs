@@ -1,19 +1,21 @@
 //! Passes statements to the cluster's `quipu-sql`, with the caller's login (docs/sql.md).
 //!
-//! The node is an ordinary client of PostgreSQL's simple query protocol. That takes a few messages,
-//! whereas a driver would bring SCRAM, MD5 and an encoder for each type into every node.
+//! The node is an ordinary client of PostgreSQL's protocol. That takes a few messages, whereas
+//! a driver would bring SCRAM, MD5 and an encoder for each type into every node.
 
 use std::io;
 
 use bytes::{Buf as _, Bytes};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
+use node_core::metadata::MetadataState;
 use quipu_client::ErrorCode;
+use quipu_proto::v1;
 use quipu_secure::{Credentials, Keyring, Stream, TlsFiles};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::session::Session;
+use crate::session::{Gateway, Session};
 use node_runtime::config::Address;
 use node_runtime::limits;
 use node_service::ApiResult;
@@ -46,11 +48,39 @@ enum Failure {
     Connection(io::Error),
 }
 
+impl Gateway {
+    /// The finding of health if the cluster has a SQL server that does not answer by `deadline`.
+    pub(crate) async fn sql_finding(
+        &self,
+        metadata: &MetadataState,
+        deadline: Instant,
+    ) -> Option<v1::Finding> {
+        let address = metadata.settings().sql_address()?.to_string();
+        // A server answers this before any login, also if all its connections are taken.
+        let probe = async {
+            let mut stream: Box<dyn Stream> =
+                Box::new(self.network.connect(address.clone()).await?);
+            offers_tls(&mut stream).await
+        };
+        let answer = timeout_at(deadline, probe).await;
+        let error = answer.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())).err()?;
+        Some(v1::Finding {
+            trouble: "sql_down".to_owned(),
+            severity: v1::Severity::Warning.into(),
+            node_id: 0,
+            what: format!("quipu-sql at {address} does not answer: {error}"),
+            advice: ADVICE.to_owned(),
+        })
+    }
+}
+
 impl Session {
     /// Runs statements on a connection of their own. Dropping the future cancels them.
+    /// With `parameters`, which are in PostgreSQL's text format, it takes only one statement.
     pub fn sql<'a>(
         &'a self,
         statements: &'a str,
+        parameters: &'a [Option<String>],
         login: Option<Credentials>,
         rows_max: usize,
     ) -> BoxFuture<'a, ApiResult<SqlResult>> {
@@ -58,6 +88,8 @@ impl Session {
             if statements.contains('\0') {
                 return Err(ApiError::invalid("sql: has a NUL character"));
             }
+            let request = request(statements, parameters)
+                .map_err(|_| ApiError::invalid("parameters: has more than 65,535"))?;
             let address = self.sql_address().await?;
             let _permit = self.gateway.statements.take()?;
             let opened = timeout(limits::CALL_WITHIN, self.open(&address, login)).await;
@@ -65,7 +97,7 @@ impl Session {
                 let text = |error| format!("can't reach quipu-sql at {address}: {error}; {ADVICE}");
                 failure.into_error(text, Outcome::Definite)
             })?;
-            let result = timeout(limits::SQL_WITHIN, connection.query(statements, rows_max)).await;
+            let result = timeout(limits::SQL_WITHIN, connection.query(&request, rows_max)).await;
             result.unwrap_or_else(late).map_err(|failure| {
                 let text = |error| format!("no answer from quipu-sql at {address}: {error}");
                 failure.into_error(text, Outcome::Unknown)
@@ -89,13 +121,12 @@ impl Session {
     ) -> Result<Connection, Failure> {
         let socket = self.gateway.network.connect(address.to_string()).await?;
         let (mut stream, mut is_encrypted): (Box<dyn Stream>, _) = (Box::new(socket), false);
-        if let Some(authority) = self.ctx.node_ctx.config.security.authority.clone() {
-            stream.write_all(&framed(b"", &TLS_REQUEST)?).await?;
-            if stream.read_u8().await? == b'S' {
-                let keyring = Keyring::open_for_postgresql(TlsFiles { authority, own: None });
-                let keyring = keyring.map_err(io::Error::other)?;
-                (stream, is_encrypted) = (keyring.connect(stream, &address.host()).await?.0, true);
-            }
+        if let Some(authority) = self.ctx.node_ctx.config.security.authority.clone()
+            && offers_tls(&mut stream).await?
+        {
+            let keyring = Keyring::open_for_postgresql(TlsFiles { authority, own: None });
+            let keyring = keyring.map_err(io::Error::other)?;
+            (stream, is_encrypted) = (keyring.connect(stream, &address.host()).await?.0, true);
         }
         let (user, secret) = match &login {
             Some(Credentials::Password(user, password)) => (user.as_str(), Some(password)),
@@ -131,8 +162,9 @@ impl Session {
 }
 
 impl Connection {
-    async fn query(&mut self, statements: &str, rows_max: usize) -> Result<SqlResult, Failure> {
-        self.send(b"Q", &[statements.as_bytes(), b"\0"]).await?;
+    async fn query(&mut self, request: &[u8], rows_max: usize) -> Result<SqlResult, Failure> {
+        self.0.write_all(request).await?;
+        self.0.flush().await?;
         let (mut result, mut bytes) = (SqlResult::default(), 0);
         loop {
             let (kind, mut body) = self.receive().await?;
@@ -202,6 +234,37 @@ impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         Self::Connection(error)
     }
+}
+
+async fn offers_tls(stream: &mut Box<dyn Stream>) -> io::Result<bool> {
+    stream.write_all(&framed(b"", &TLS_REQUEST)?).await?;
+    match stream.read_u8().await? {
+        b'S' => Ok(true),
+        b'N' => Ok(false),
+        _ => Err(malformed()),
+    }
+}
+
+/// A simple query, or the messages that parse, bind, describe and execute an unnamed statement.
+fn request(statements: &str, parameters: &[Option<String>]) -> io::Result<Vec<u8>> {
+    if parameters.is_empty() {
+        return framed(b"Q", &[statements.as_bytes(), b"\0"].concat());
+    }
+    let count = u16::try_from(parameters.len()).map_err(io::Error::other)?;
+    let mut values = count.to_be_bytes().to_vec();
+    for parameter in parameters {
+        let length = parameter.as_ref().map_or(Ok(-1), |text| i32::try_from(text.len()));
+        values.extend(length.map_err(io::Error::other)?.to_be_bytes());
+        values.extend(parameter.as_deref().unwrap_or_default().as_bytes());
+    }
+    let messages = [
+        framed(b"P", &[b"\0", statements.as_bytes(), b"\0\0\0"].concat())?,
+        framed(b"B", &[&[0; 4], &values[..], &[0; 2]].concat())?,
+        framed(b"D", b"P\0")?,
+        framed(b"E", &[0; 5])?,
+        framed(b"S", b"")?,
+    ];
+    Ok(messages.concat())
 }
 
 fn late<T>(_: tokio::time::error::Elapsed) -> Result<T, Failure> {

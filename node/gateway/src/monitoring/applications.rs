@@ -40,7 +40,12 @@ impl ApplicationMonitor for Gateway {
         async move {
             let Ok(node) = ctx.local_node() else { return Vec::new() };
             let deadline = Instant::now() + limits::APPLICATIONS_MEASURED_WITHIN;
-            self.applications(ctx, &node.metadata(), deadline).await.findings()
+            let metadata = node.metadata();
+            let (applications, of_sql) = futures::join!(
+                self.applications(ctx, &metadata, deadline),
+                self.sql_finding(&metadata, deadline)
+            );
+            applications.findings().into_iter().chain(of_sql).collect()
         }
         .boxed()
     }

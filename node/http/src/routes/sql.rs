@@ -3,6 +3,7 @@
 use axum::http::{HeaderMap, header};
 use quipu_secure::Credentials;
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use utoipa::ToSchema;
 
 use super::Caller;
@@ -15,6 +16,10 @@ pub(super) struct SqlRequest {
     /// One or more statements, in PostgreSQL's dialect.
     #[schema(example = "SELECT type, count(*) FROM flights GROUP BY type")]
     sql: String,
+    /// The values of `$1`, `$2`, …, for one statement. Each gets the type that its place needs.
+    /// An array is an array of SQL, and an object is JSON.
+    #[serde(default)]
+    parameters: Vec<Value>,
     /// The most rows: 1,000 by default, and up to 10,000.
     limit: Option<u32>,
 }
@@ -52,7 +57,9 @@ pub(super) async fn sql(
 ) -> Reply<Json<SqlAnswer>> {
     let login =
         headers.get(header::AUTHORIZATION).and_then(|it| Credentials::of_header(it.as_bytes()));
-    let result = session.sql(&body.sql, login, extract::limit(body.limit)? as usize).await?;
+    let parameters = Vec::from_iter(body.parameters.iter().map(text));
+    let rows_max = extract::limit(body.limit)? as usize;
+    let result = session.sql(&body.sql, &parameters, login, rows_max).await?;
     let columns = result.columns.into_iter().map(|(name, oid)| SqlColumn { name, kind: kind(oid) });
     Ok(Json(SqlAnswer {
         columns: columns.collect(),
@@ -63,6 +70,23 @@ pub(super) async fn sql(
     }))
 }
 
+/// A parameter in PostgreSQL's text format.
+fn text(value: &Value) -> Option<String> {
+    let element = |value: &Value| match text(value) {
+        Some(text) if value.is_array() => text,
+        Some(text) => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")),
+        None => "NULL".to_owned(),
+    };
+    match value {
+        Value::Null => None,
+        Value::String(text) => Some(text.clone()),
+        Value::Array(all) => {
+            Some(format!("{{{}}}", Vec::from_iter(all.iter().map(element)).join(",")))
+        }
+        other => Some(other.to_string()),
+    }
+}
+
 /// The OIDs are those of PostgreSQL's table `pg_type`.
 fn kind(oid: u32) -> &'static str {
     match oid {
@@ -71,5 +95,18 @@ fn kind(oid: u32) -> &'static str {
         1082 | 1114 | 1184 => "time",
         114 => "json",
         _ => "text",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::text;
+
+    #[test]
+    fn the_texts_of_an_array_stay_one_element_each() {
+        let array = json!([1.5, "a\",\\", null, "NULL", [true]]);
+        assert_eq!(text(&array).unwrap(), r#"{"1.5","a\",\\",NULL,"NULL",{"true"}}"#);
     }
 }
