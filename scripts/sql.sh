@@ -24,7 +24,7 @@ cd sql/tests
 if [ "${1:-}" = --lint ]; then
   ruff check --no-cache
   ruff format --no-cache --check
-  cargo clippy --locked -- -D warnings
+  cargo clippy --locked --all-targets -- -D warnings
   exit
 fi
 need postgresql compgen -G '/usr/lib/postgresql/*/bin/initdb'
@@ -36,5 +36,6 @@ else
   need curl curl --version
   need chromium chromium --version
   [ -n "$is_built" ] || cargo build --locked
+  [ -n "$is_built" ] || [ $# != 0 ] || cargo test --locked
   pytest "$@"
 fi

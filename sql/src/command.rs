@@ -18,9 +18,10 @@ use futures::TryStreamExt;
 use serde_json::Value;
 
 use crate::error::SqlError;
-use crate::export::Export;
+use crate::export::{Export, Format};
 use crate::json::JSON;
 use crate::session::{Outcome, Session};
+use crate::topic::Warning;
 use crate::{dialect, rows};
 
 /// A longer result is printed as several tables, so that it is never in memory as a whole.
@@ -35,7 +36,7 @@ pub async fn run(mut session: Session, sql: &str, as_json: bool) -> Result<()> {
                 Outcome::Rows(batches) if as_json => print_json(batches).await?,
                 Outcome::Rows(batches) => print_tables(batches).await?,
                 Outcome::Export(export, batches) => {
-                    eprintln!("# COPY {}", copy(&export, batches).await?)
+                    eprintln!("# COPY {}", copy(&export, batches, &session.warning).await?)
                 }
                 Outcome::Done(tag) => eprintln!("# {tag}"),
             }
@@ -103,8 +104,8 @@ fn json_of(data_type: &DataType, text: String) -> String {
 }
 
 /// Returns the number of rows. A file is replaced only when all are written.
-async fn copy(export: &Export, batches: Batches) -> Result<usize> {
-    let Some(path) = &export.file else { return write(export, batches, stdout()).await };
+async fn copy(export: &Export, batches: Batches, warning: &Warning) -> Result<usize> {
+    let Some(path) = &export.file else { return write(export, batches, warning, stdout()).await };
     let failed = || format!("can't write {}", path.display());
     let path = path.canonicalize().unwrap_or(path.clone());
     let old = path.metadata().ok();
@@ -119,15 +120,20 @@ async fn copy(export: &Export, batches: Batches) -> Result<usize> {
         .permissions(permissions)
         .tempfile_in(folder)
         .with_context(failed)?;
-    let count = write(export, batches, file.as_file()).await?;
+    let count = write(export, batches, warning, file.as_file()).await?;
     file.as_file().sync_all().with_context(failed)?;
     file.persist(&path).with_context(failed)?;
     Ok(count)
 }
 
-async fn write(export: &Export, mut batches: Batches, mut out: impl Write + Send) -> Result<usize> {
+async fn write(
+    export: &Export,
+    mut batches: Batches,
+    warning: &Warning,
+    mut out: impl Write + Send,
+) -> Result<usize> {
     let mut count = 0;
-    if export.is_parquet {
+    if export.format == Format::Parquet {
         let schema = batches.schema();
         let is_interval = |it: &&FieldRef| matches!(it.data_type(), DataType::Interval(_));
         if let Some(name) = schema.fields().iter().find(is_interval).map(|it| it.name()) {
@@ -144,11 +150,12 @@ async fn write(export: &Export, mut batches: Batches, mut out: impl Write + Send
         }
         writer.close()?;
     } else {
-        out.write_all(export.header(&batches.schema()).unwrap_or_default().as_bytes())?;
+        out.write_all(&export.header(&batches.schema()))?;
         while let Some(batch) = next(&mut batches).await? {
             count += batch.num_rows();
-            out.write_all(export.lines(&batch)?.concat().as_bytes())?;
+            out.write_all(&export.rows(&batch, warning)?.concat())?;
         }
+        out.write_all(export.trailer())?;
     }
     out.flush()?;
     Ok(count)

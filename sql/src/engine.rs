@@ -9,15 +9,15 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::physical_plan::execute_stream;
 use datafusion::prelude::{SessionConfig, SessionContext};
 use datafusion_pg_catalog::pg_catalog::context::EmptyContextProvider;
-use datafusion_pg_catalog::pg_catalog::{PgCatalogStaticTables, setup_pg_catalog};
+use datafusion_pg_catalog::pg_catalog::setup_pg_catalog;
 
-use crate::catalog::{DATABASE, SCHEMA};
+use crate::catalog::{DATABASE, SCHEMA, SystemTables};
 use crate::error::Result;
 use crate::json::{Function, Operators};
 use crate::limits::QueryLimits;
 use crate::memory::QueryMemory;
 use crate::settings::Settings;
-use crate::{dialect, windows};
+use crate::{dialect, functions, windows};
 
 /// The least memory for each thread of a query. With less, sorts fail where they could spill.
 const THREAD_MEMORY_MIB: usize = 64;
@@ -27,7 +27,7 @@ const RUN_MEMORY_MIB: usize = 64;
 
 pub struct Engine {
     pub limits: QueryLimits,
-    pub pg_tables: Arc<PgCatalogStaticTables>,
+    pub system_tables: SystemTables,
     state: SessionState,
 }
 
@@ -38,6 +38,8 @@ impl Engine {
             .set_str("datafusion.sql_parser.dialect", "postgresql")
             .set_bool("datafusion.sql_parser.map_string_types_to_utf8view", false)
             .set_bool("datafusion.sql_parser.support_varchar_with_length", false)
+            // The check fails where only the logical plan can prove that a CASE is never NULL.
+            .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
             .set_bool("datafusion.explain.physical_plan_only", true);
         let (options, memory_mib) =
             (&mut config.options_mut().execution, limits.query_memory_mib as usize);
@@ -56,18 +58,20 @@ impl Engine {
         builder
             .expr_planners()
             .get_or_insert_default()
-            .splice(..0, [Arc::new(Operators) as _, Arc::new(dialect::DateSums) as _]);
+            .splice(..0, [Arc::new(Operators) as _, Arc::new(dialect::Typed) as _]);
+        builder.relation_planners().get_or_insert_default().push(Arc::new(dialect::Unions));
         let mut state = builder.build();
         state.register_function_rewrite(Arc::new(dialect::Types))?;
         datafusion_pg_functions::register_all(&mut state);
-        Ok(Self { limits, pg_tables: Arc::new(PgCatalogStaticTables::try_new()?), state })
+        functions::register(&mut state)?;
+        Ok(Self { limits, system_tables: SystemTables::new()?, state })
     }
 
     /// The state for one statement.
     pub fn state(&self, settings: &Settings) -> Result<SessionState> {
         let mut state = self.state.clone();
         let options = state.config_mut().options_mut();
-        options.execution.time_zone = Some(settings.time_zone().into());
+        options.execution.time_zone = Some(settings.time_zone());
         options.optimizer.prefer_hash_join = settings.is_on("enable_hashjoin");
         if !options.optimizer.prefer_hash_join {
             // DataFusion plans no merge join for one thread.

@@ -7,6 +7,8 @@ use datafusion::sql::sqlparser::parser::ParserError;
 use pgwire::error::{ErrorInfo, PgWireError};
 use quipu_client::{AdminError, AppendError, Code, ConnectError, ErrorCode, ReadError};
 
+const NO_SIGNATURE: &str = "No function matches the given name and argument types";
+
 pub type Result<T, E = SqlError> = std::result::Result<T, E>;
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -24,10 +26,12 @@ impl SqlState {
     pub const PROTOCOL_VIOLATION: Self = Self("08P01");
     pub const NOT_SUPPORTED: Self = Self("0A000");
     pub const DATA_EXCEPTION: Self = Self("22000");
+    pub const OUT_OF_RANGE: Self = Self("22003");
     pub const DIVISION_BY_ZERO: Self = Self("22012");
     pub const INVALID_PARAMETER: Self = Self("22023");
     pub const INVALID_TEXT: Self = Self("22P02");
     pub const READ_ONLY: Self = Self("25006");
+    pub const NO_TRANSACTION: Self = Self("25P01");
     pub const FAILED_TRANSACTION: Self = Self("25P02");
     pub const UNDEFINED_STATEMENT: Self = Self("26000");
     pub const INVALID_LOGIN: Self = Self("28P01");
@@ -38,7 +42,9 @@ impl SqlState {
     pub const SYNTAX: Self = Self("42601");
     pub const UNDEFINED_COLUMN: Self = Self("42703");
     pub const UNDEFINED_OBJECT: Self = Self("42704");
+    pub const UNDEFINED_FUNCTION: Self = Self("42883");
     pub const UNDEFINED_TABLE: Self = Self("42P01");
+    pub const DUPLICATE_CURSOR: Self = Self("42P03");
     pub const DUPLICATE_TABLE: Self = Self("42P07");
     pub const DISK_FULL: Self = Self("53100");
     pub const OUT_OF_MEMORY: Self = Self("53200");
@@ -83,6 +89,11 @@ impl From<DataFusionError> for SqlError {
     fn from(error: DataFusionError) -> Self {
         let root = error.find_root();
         let state = match root {
+            _ if let Some((_, call)) = root.message().split_once(NO_SIGNATURE) => {
+                let call = call.split('\'').nth(1).unwrap_or_default();
+                return SqlState::UNDEFINED_FUNCTION
+                    .error(format!("function {call} does not exist"));
+            }
             // It comes as an error of I/O, which names a setting that users don't have.
             _ if root.message().contains("datafusion.runtime.max_temp_directory_size") => {
                 return SqlState::DISK_FULL.error("the query spills more than --query-disk-mib");
@@ -92,6 +103,10 @@ impl From<DataFusionError> for SqlError {
                 None => SqlState::DATA_EXCEPTION,
             },
             DataFusionError::ArrowError(cause, _) => match **cause {
+                ArrowError::ArithmeticOverflow(_) => SqlState::OUT_OF_RANGE,
+                ArrowError::CastError(ref why) if why.contains("out of range") => {
+                    SqlState::OUT_OF_RANGE
+                }
                 ArrowError::DivideByZero => SqlState::DIVISION_BY_ZERO,
                 ArrowError::CastError(_) | ArrowError::ParseError(_) => SqlState::INVALID_TEXT,
                 _ => SqlState::DATA_EXCEPTION,

@@ -8,6 +8,10 @@ pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
 pub const TOKENS_MAX: usize = 20_000;
 /// The levels of an expression, in which each `OR` of a chain is one.
 pub const EXPRESSION_DEPTH_MAX: usize = 500;
+/// The queries and tables of a statement, in which a `WITH` query counts for each use.
+pub const RELATIONS_MAX: usize = 4_000;
+/// What `repeat`, `generate_series` and the like may return for one batch of rows.
+pub const VALUES_BYTES_MAX: usize = 128 << 20;
 /// Enough for recursion over the deepest syntax tree. Only used pages take memory.
 pub const STACK_BYTES: usize = 256 << 20;
 

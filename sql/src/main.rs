@@ -2,7 +2,8 @@
 //!
 //! `server` (PostgreSQL's protocol) and `command` (`quipu sql`) each run statements in a `session`.
 //! There `dialect` rewrites a statement for DataFusion, `catalog` finds its tables, `engine` runs
-//! it, `topic` reads the events, and `rows` formats the result. `memory` and `windows` limit it.
+//! it with `functions` and `json`, `topic` reads the events, and `rows` and `spelling` format the
+//! result. `memory` and `windows` limit it.
 
 mod catalog;
 mod command;
@@ -10,6 +11,7 @@ mod dialect;
 mod engine;
 mod error;
 mod export;
+mod functions;
 mod json;
 mod limits;
 mod memory;
@@ -17,6 +19,7 @@ mod rows;
 mod server;
 mod session;
 mod settings;
+mod spelling;
 mod topic;
 mod windows;
 
@@ -122,6 +125,8 @@ fn main() -> ExitCode {
 fn until_signal(args: Args) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .thread_stack_size(limits::STACK_BYTES)
+        // Each session takes one.
+        .max_blocking_threads(2 * usize::from(u16::MAX))
         .enable_all()
         .build()?;
     let stopped = ExitCode::from(if matches!(args.command, Command::Serve(_)) { 0 } else { 130 });
@@ -158,12 +163,8 @@ async fn run(Args { cluster, mut limits, command }: Args) -> anyhow::Result<()> 
             }
             let (client, mut settings) = (cluster.connect(login).await?, Settings::default());
             settings.user = user.unwrap_or_default();
-            command::run(
-                Session::new(Arc::new(Engine::new(limits)?), client, settings)?,
-                &sql,
-                json,
-            )
-            .await
+            command::run(Session::new(Arc::new(Engine::new(limits)?), client, settings), &sql, json)
+                .await
         }
     }
 }

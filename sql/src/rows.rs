@@ -21,14 +21,11 @@ use pgwire::messages::data::DataRow;
 
 use crate::dialect;
 use crate::error::{Result, SqlState};
+use crate::functions::intervals;
 use crate::json::JSON;
+use crate::spelling::spelled;
 
-const CAST: CastOptions<'_> = CastOptions {
-    safe: false,
-    format_options: FormatOptions::new()
-        .with_timestamp_format(Some("%Y-%m-%d %H:%M:%S%.f"))
-        .with_timestamp_tz_format(Some("%Y-%m-%d %H:%M:%S%.f%:z")),
-};
+const CAST: CastOptions<'_> = CastOptions { safe: false, format_options: FormatOptions::new() };
 
 pub fn schema(plan: &LogicalPlan) -> SchemaRef {
     if explains(plan) {
@@ -56,8 +53,7 @@ pub fn of_plan(
                 )?);
             }
             let pairs = batch.columns().iter().zip(schema.fields());
-            let columns =
-                pairs.map(|(array, field)| cast_with_options(array, field.data_type(), &CAST));
+            let columns = pairs.map(|(array, field)| converted(array, field.data_type()));
             let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
             let columns = columns.collect::<Result<_, _>>()?;
             Ok(RecordBatch::try_new_with_options(schema.clone(), columns, &options)?)
@@ -88,15 +84,19 @@ pub fn encode(batch: &RecordBatch, fields: &Arc<Vec<FieldInfo>>) -> Result<Vec<D
     for ((array, info), field) in
         batch.columns().iter().zip(fields.iter()).zip(batch.schema_ref().fields())
     {
-        let array =
-            if info.format() == FieldFormat::Text { spelled(array)? } else { array.clone() };
+        let text = if info.format() == FieldFormat::Text { spelled(array)? } else { None };
+        let (array, pg_type) = match text {
+            Some(text) => (Arc::new(text) as ArrayRef, Type::TEXT),
+            None => (array.clone(), info.datatype().clone()),
+        };
         columns.push((
             field.as_ref().clone().with_data_type(array.data_type().clone()),
-            info,
+            FieldInfo::new(info.name().into(), None, None, pg_type, info.format()),
             array,
         ));
     }
-    let mut encoder = DataRowEncoder::new(fields.clone());
+    let mut encoder =
+        DataRowEncoder::new(Arc::new(columns.iter().map(|it| it.1.clone()).collect()));
     let rows = (0..batch.num_rows()).map(|row| {
         for (field, info, array) in &columns {
             match array.is_null(row) {
@@ -124,6 +124,26 @@ pub fn texts(batch: &RecordBatch) -> Result<Vec<Vec<Option<String>>>> {
     Ok(encode(batch, &fields)?.into_iter().map(values).collect())
 }
 
+pub fn text_column(array: &ArrayRef) -> Result<StringArray> {
+    let field = column(&Arc::new(Field::new("", array.data_type().clone(), true)));
+    let array = converted(array, field.data_type())?;
+    let batch = RecordBatch::try_new(Arc::new(Schema::new([field])), vec![array])?;
+    Ok(texts(&batch)?.into_iter().flatten().collect())
+}
+
+fn converted(array: &ArrayRef, to: &DataType) -> Result<ArrayRef> {
+    if let (DataType::List(_), DataType::Utf8) = (array.data_type(), to)
+        && let Some(texts) = spelled(array)?
+    {
+        return Ok(Arc::new(texts));
+    }
+    let converted = cast_with_options(array, to, &CAST)?;
+    Ok(match array.data_type() {
+        DataType::Duration(_) => Arc::new(intervals::with_days(&converted)),
+        _ => converted,
+    })
+}
+
 fn explains(plan: &LogicalPlan) -> bool {
     matches!(plan, LogicalPlan::Explain(_) | LogicalPlan::Analyze(_))
 }
@@ -144,22 +164,4 @@ fn column(field: &FieldRef) -> FieldRef {
     };
     let column = Field::new(dialect::column_name(field.name()), data_type, true);
     Arc::new(column.with_metadata(field.metadata().clone()))
-}
-
-/// Turns into text the types that `arrow-pg` writes differently from PostgreSQL.
-fn spelled(array: &ArrayRef) -> Result<ArrayRef> {
-    let spell: fn(&str) -> &str = match array.data_type() {
-        DataType::Float32 | DataType::Float64 => |text| match text {
-            "inf" => "Infinity",
-            "-inf" => "-Infinity",
-            _ => text.strip_suffix(".0").unwrap_or(text),
-        },
-        DataType::Timestamp(_, Some(_)) => |text| text.strip_suffix(":00").unwrap_or(text),
-        // A `numeric` without a scale has ten digits here, and in PostgreSQL those that it needs.
-        DataType::Decimal128(_, 10..) => |text| text.trim_end_matches('0').trim_end_matches('.'),
-        DataType::Timestamp(_, None) | DataType::Decimal128(..) => |text| text,
-        _ => return Ok(array.clone()),
-    };
-    let texts = cast_with_options(array, &DataType::Utf8, &CAST)?;
-    Ok(Arc::new(StringArray::from_iter(texts.as_string::<i32>().iter().map(|it| it.map(spell)))))
 }

@@ -9,28 +9,30 @@ use datafusion::sql::sqlparser::ast::{ContextModifier, Expr, ObjectType, Reset, 
 use datafusion::sql::sqlparser::ast::{TransactionIsolationLevel as Level, TransactionMode};
 use quipu_client::Client;
 
-use crate::catalog::{Catalog, SystemTables};
+use crate::catalog::Catalog;
 use crate::engine::Engine;
 use crate::error::{Result, SqlError, SqlState, not_supported};
 use crate::export::Export;
-use crate::settings::Settings;
-use crate::topic::{Snapshot, Warning};
+use crate::settings::{DEFAULT_ISOLATION, ISOLATION, REPEATABLE_READ, Settings};
+use crate::topic::{Snapshot, Topics, Warning};
 use crate::{dialect, rows};
 
 pub struct Session {
     pub engine: Arc<Engine>,
     pub client: Client,
     pub settings: Settings,
-    pub system_tables: SystemTables,
     pub warning: Arc<Warning>,
     pub transaction: Option<Transaction>,
+    /// The names of the connection's open cursors, for `pg_cursors`.
+    pub cursors: Vec<String>,
     /// Those of the login, for `RESET`.
     initial: Settings,
 }
 
-/// A transaction holds no snapshot: as in `READ COMMITTED`, each statement has its own.
 pub struct Transaction {
     pub has_failed: bool,
+    /// In `REPEATABLE READ`: the topics with the ends that they had when they were first read.
+    topics: Arc<Topics>,
     after_commit: Settings,
     after_rollback: Settings,
 }
@@ -43,7 +45,7 @@ pub enum Outcome {
 }
 
 impl Session {
-    pub fn new(engine: Arc<Engine>, client: Client, settings: Settings) -> Result<Self> {
+    pub fn new(engine: Arc<Engine>, client: Client, settings: Settings) -> Self {
         let warning = Arc::<Warning>::default();
         let of_filters = warning.clone();
         client.on_left_out(move |left_out| {
@@ -51,9 +53,8 @@ impl Session {
                 of_filters.note(&left_out.topic, left_out.partition, *offset, why);
             }
         });
-        let (system_tables, initial) =
-            (SystemTables::new(engine.pg_tables.clone())?, settings.clone());
-        Ok(Self { engine, client, settings, system_tables, warning, transaction: None, initial })
+        let initial = settings.clone();
+        Self { engine, client, settings, warning, transaction: None, cursors: Vec::new(), initial }
     }
 
     pub fn snapshot(&self) -> Snapshot {
@@ -63,6 +64,8 @@ impl Session {
             time_zone: self.settings.time_zone().into(),
             pushes_down: self.settings.is_on("enable_pushdown"),
             topics: <_>::default(),
+            earlier: (self.transaction.as_ref().map(|it| it.topics.clone()))
+                .filter(|_| self.settings.get(ISOLATION).is_ok_and(|it| it == REPEATABLE_READ)),
         }
     }
 
@@ -86,8 +89,16 @@ impl Session {
         }
     }
 
+    pub fn check_transaction(&self) -> Result<()> {
+        if self.transaction.as_ref().is_some_and(|it| it.has_failed) {
+            let why = "current transaction is aborted, commands ignored until its end";
+            return Err(SqlState::FAILED_TRANSACTION.error(why));
+        }
+        Ok(())
+    }
+
     pub async fn run(&mut self, statement: Statement) -> Result<Outcome> {
-        let has_failed = self.transaction.as_ref().is_some_and(|it| it.has_failed);
+        let has_failed = self.check_transaction().is_err();
         Ok(Outcome::Done(match &statement {
             Statement::Commit { chain: false, .. } => self.end_transaction(!has_failed),
             Statement::Rollback { savepoint: None, chain: false } => self.end_transaction(false),
@@ -95,24 +106,14 @@ impl Session {
                 self.transaction.iter_mut().for_each(|it| it.has_failed = false);
                 "ROLLBACK"
             }
-            _ if has_failed => {
-                let why = "current transaction is aborted, commands ignored until its end";
-                return Err(SqlState::FAILED_TRANSACTION.error(why));
-            }
+            _ if let Err(error) = self.check_transaction() => return Err(error),
             _ if returns_rows(&statement) => return self.query(statement).await.map(Outcome::Rows),
             Statement::Copy { to: true, source, target, options, legacy_options, .. } => {
                 let export = Export::new(target, options, legacy_options)?;
                 return Ok(Outcome::Export(export, self.query(dialect::copied(source)?).await?));
             }
             Statement::StartTransaction { modes, .. } => {
-                check_isolation(modes)?;
-                let (after_commit, after_rollback) = (self.settings.clone(), self.settings.clone());
-                self.transaction.get_or_insert(Transaction {
-                    has_failed,
-                    after_commit,
-                    after_rollback,
-                });
-                "BEGIN"
+                self.begin(isolation_of(modes)?).map(|()| "BEGIN")?
             }
             Statement::Savepoint { .. } => "SAVEPOINT",
             Statement::ReleaseSavepoint { .. } => "RELEASE",
@@ -136,6 +137,20 @@ impl Session {
         Ok(rows::of_plan(&plan, self.engine.execute(&catalog.state, &plan).await?))
     }
 
+    fn begin(&mut self, isolation: Option<&str>) -> Result<()> {
+        if self.transaction.is_some() {
+            return Ok(());
+        }
+        let default = self.settings.get(DEFAULT_ISOLATION)?.to_owned();
+        self.transaction = Some(Transaction {
+            has_failed: false,
+            topics: Arc::default(),
+            after_commit: self.settings.clone(),
+            after_rollback: self.settings.clone(),
+        });
+        self.change(ISOLATION, isolation.unwrap_or(&default), true)
+    }
+
     fn end_transaction(&mut self, commits: bool) -> &'static str {
         if let Some(ended) = self.transaction.take() {
             self.settings = if commits { ended.after_commit } else { ended.after_rollback };
@@ -154,7 +169,10 @@ impl Session {
             Set::SetNames { charset_name, .. } => {
                 self.change("client_encoding", &charset_name.value, false)
             }
-            Set::SetTransaction { modes, snapshot: None, .. } => check_isolation(modes),
+            Set::SetTransaction { modes, snapshot: None, session } => {
+                let name = if *session { DEFAULT_ISOLATION } else { ISOLATION };
+                isolation_of(modes)?.map_or(Ok(()), |level| self.change(name, level, !session))
+            }
             _ => Err(not_supported(set)),
         }
     }
@@ -200,10 +218,13 @@ fn refusal(statement: &Statement) -> SqlError {
     }
 }
 
-fn check_isolation(modes: &[TransactionMode]) -> Result<()> {
-    modes.iter().try_for_each(|mode| match mode {
-        TransactionMode::AccessMode(_)
-        | TransactionMode::IsolationLevel(Level::ReadCommitted | Level::ReadUncommitted) => Ok(()),
+fn isolation_of(modes: &[TransactionMode]) -> Result<Option<&'static str>> {
+    modes.iter().try_fold(None, |level, mode| match mode {
+        TransactionMode::AccessMode(_) => Ok(level),
+        TransactionMode::IsolationLevel(Level::ReadCommitted | Level::ReadUncommitted) => {
+            Ok(Some("default"))
+        }
+        TransactionMode::IsolationLevel(Level::RepeatableRead) => Ok(Some(REPEATABLE_READ)),
         TransactionMode::IsolationLevel(_) => Err(not_supported(mode)),
     })
 }

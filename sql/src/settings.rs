@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use datafusion::arrow::array::timezone::Tz;
-
 use crate::error::{Result, SqlState, not_supported};
 
 #[derive(Clone, Copy)]
@@ -13,10 +11,15 @@ enum Kind {
     Fixed(&'static [&'static str]),
     /// Drivers set it, and no result depends on it.
     Ignored,
+    Isolation,
     Switch,
     Time,
     Zone,
 }
+
+pub const ISOLATION: &str = "transaction_isolation";
+pub const DEFAULT_ISOLATION: &str = "default_transaction_isolation";
+pub const REPEATABLE_READ: &str = "repeatable read";
 
 /// The first [`REPORTED`] are sent to the client at its login and after a change.
 const SETTINGS: &[(&str, &str, Kind)] = &[
@@ -30,18 +33,27 @@ const SETTINGS: &[(&str, &str, Kind)] = &[
     ("server_version", "15.0", Kind::Fixed(&[])),
     ("standard_conforming_strings", "on", Kind::Fixed(&["on", "true"])),
     ("TimeZone", "UTC", Kind::Zone),
+    ("bytea_output", "hex", Kind::Fixed(&["hex"])),
     ("client_min_messages", "notice", Kind::Ignored),
+    ("default_table_access_method", "heap", Kind::Ignored),
+    (DEFAULT_ISOLATION, "read committed", Kind::Isolation),
     ("enable_hashjoin", "on", Kind::Switch),
     ("enable_pushdown", "on", Kind::Switch),
     ("extra_float_digits", "1", Kind::Ignored),
+    ("idle_in_transaction_session_timeout", "0", Kind::Ignored),
+    ("idle_session_timeout", "0", Kind::Ignored),
     ("jit", "off", Kind::Ignored),
     ("lock_timeout", "0", Kind::Ignored),
     ("max_identifier_length", "249", Kind::Fixed(&[])),
+    ("max_index_keys", "32", Kind::Fixed(&[])),
+    ("row_security", "on", Kind::Ignored),
     ("search_path", "public", Kind::Fixed(&["public"])),
     ("server_version_num", "150000", Kind::Fixed(&[])),
     ("statement_timeout", "0", Kind::Time),
-    ("transaction_isolation", "read committed", Kind::Fixed(&["committed"])),
+    ("synchronous_commit", "on", Kind::Ignored),
+    (ISOLATION, "read committed", Kind::Isolation),
     ("transaction_read_only", "on", Kind::Fixed(&["on", "true"])),
+    ("work_mem", "4MB", Kind::Ignored),
 ];
 const REPORTED: usize = 10;
 
@@ -69,13 +81,12 @@ impl Settings {
                 default
             }
             (Kind::Fixed(_), _) => return Err(not_supported(format!("{name} = {value}"))),
+            (Kind::Isolation, "read committed" | "read uncommitted") => default,
+            (Kind::Isolation, REPEATABLE_READ) => REPEATABLE_READ,
             (Kind::Switch, "on" | "true" | "1") => "on",
             (Kind::Switch, "off" | "false" | "0") => "off",
             (Kind::Time, _) if duration(value).is_some() => value,
-            // PostgreSQL would count a bare offset westwards.
-            (Kind::Zone, _) if value.parse::<Tz>().is_ok() && !value.starts_with(['+', '-']) => {
-                value
-            }
+            (Kind::Zone, _) if zone(value).is_some() => value,
             (Kind::Ignored, _) => value,
             _ => return Err(invalid()),
         };
@@ -84,15 +95,25 @@ impl Settings {
     }
 
     pub fn reported(&self) -> impl Iterator<Item = (&'static str, &str)> {
-        SETTINGS[..REPORTED].iter().filter_map(|(name, ..)| Some((*name, self.get(name).ok()?)))
+        self.all().take(REPORTED)
+    }
+
+    pub fn all(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        SETTINGS.iter().filter_map(|(name, ..)| Some((*name, self.get(name).ok()?)))
     }
 
     pub fn is_on(&self, name: &str) -> bool {
         self.get(name).is_ok_and(|value| value == "on")
     }
 
-    pub fn time_zone(&self) -> &str {
-        self.get("TimeZone").expect("it is in the table")
+    /// Whether no result depends on this setting.
+    pub fn ignores(&self, name: &str) -> bool {
+        matches!(find(name), Ok((.., Kind::Ignored)))
+    }
+
+    /// As Arrow names it.
+    pub fn time_zone(&self) -> String {
+        self.get("TimeZone").ok().and_then(zone).expect("`set` has checked it")
     }
 
     pub fn statement_timeout(&self) -> Option<Duration> {
@@ -112,7 +133,35 @@ fn find(name: &str) -> Result<(&'static str, &'static str, Kind)> {
     SETTINGS.iter().copied().find(|it| it.0.eq_ignore_ascii_case(name)).ok_or_else(unknown)
 }
 
+/// Arrow's name for a zone. As in POSIX, an offset like `GMT+1` or `+01:00` counts westwards.
+pub fn zone(name: &str) -> Option<String> {
+    let capitals = name.to_uppercase();
+    let offset = capitals.trim_start_matches("GMT").trim_start_matches("UTC");
+    let Some((sign @ ("+" | "-"), time)) = offset.split_at_checked(1) else {
+        let known = chrono_tz::TZ_VARIANTS.iter().find(|it| it.name().eq_ignore_ascii_case(name));
+        return known.map(|it| it.name().into());
+    };
+    // `SET TIME ZONE` counts a bare number eastwards, and `AT TIME ZONE` westwards.
+    let (hours, minutes) = time.split_once(':').or((offset != capitals).then_some((time, "0")))?;
+    let [hours, minutes] = [hours.parse::<u8>().ok()?, minutes.parse().ok()?];
+    let sign = if sign == "+" { '-' } else { '+' };
+    (hours < 16 && minutes < 60).then(|| format!("{sign}{hours:02}:{minutes:02}"))
+}
+
 fn duration(text: &str) -> Option<Duration> {
     let with_unit = || text.parse::<jiff::SignedDuration>().ok()?.try_into().ok();
     text.parse().ok().map(Duration::from_millis).or_else(with_unit)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::zone;
+
+    #[test]
+    fn zones_have_any_case_and_offsets_count_westwards() {
+        assert_eq!(zone("europe/berlin").as_deref(), Some("Europe/Berlin"));
+        assert_eq!(zone("GMT-05:30").as_deref(), Some("+05:30"));
+        assert_eq!(zone("UTC+1").as_deref(), Some("-01:00"));
+        assert_eq!([zone("+1"), zone("Berlin")], [None, None]);
+    }
 }

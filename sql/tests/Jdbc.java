@@ -11,6 +11,12 @@ public class Jdbc {
       print(catalog.getTables(null, "public", "depart%", null), "TABLE_TYPE");
       print(catalog.getColumns(null, "public", "flights", "timestamp"), "TYPE_NAME");
       print(catalog.getPrimaryKeys(null, "public", "flights"), "COLUMN_NAME");
+      print(catalog.getImportedKeys(null, "public", "flights"), "FK_NAME");
+      print(catalog.getIndexInfo(null, "public", "flights", false, true), "INDEX_NAME");
+      print(catalog.getFunctions(null, "public", "%"), "FUNCTION_NAME");
+      catalog.getTablePrivileges(null, "public", "flights").close();
+      catalog.getTypeInfo().close();
+      connection.setTransactionIsolation(catalog.getDefaultTransactionIsolation());
       connection.setAutoCommit(false);
       var query = connection.prepareStatement(
           "SELECT key, timestamp FROM airports WHERE type = ? AND timestamp < ? ORDER BY 1 LIMIT ?");

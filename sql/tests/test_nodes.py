@@ -1,6 +1,7 @@
 """SQL through a node: the HTTP API and the console."""
 
 import re
+import signal
 import socket
 import threading
 from base64 import b64encode
@@ -28,6 +29,34 @@ def test_a_node_returns_the_last_result_as_text(cluster):
     assert [[it and it.replace('": "', '":"') for it in row] for row in answer["rows"]] == [values]
     assert (answer["command"], answer["more"]) == ("SELECT 1", False)
     assert ask(cluster, "SELECT 1; DROP VIEW IF EXISTS none")["columns"] == []
+
+
+def test_a_parameter_is_a_value_and_never_sql(cluster):
+    query = (
+        "SELECT $1, $2 + 1, $3::json->>'a', $4::int IS NULL, key FROM airports WHERE key = ANY($5)"
+    )
+    answer = ask(cluster, query, parameters=["'; --", 1, {"a": "b"}, None, ["JFK", 'E","WR']])
+    assert answer["rows"] == [["'; --", "2", "b", "t", "JFK"]]
+    assert "has 1 parameters" in ask(cluster, "SELECT $1", parameters=[1, 2])["detail"]
+    assert "65,535" in ask(cluster, "SELECT $1", parameters=[1] * 70_000)["detail"]
+
+
+def test_health_names_a_server_that_hangs_or_is_gone(tmp_path):
+    with Cluster(tmp_path, "-n", 1) as cluster:
+
+        def is_down():
+            return "sql_down" in cluster.quipu("cluster", "health", "-o", "json")
+
+        with server(cluster) as (port, process):
+            cluster.quipu("cluster", "set", f"sql.address=127.0.0.1:{port}")
+            until(lambda: not is_down())
+            process.send_signal(signal.SIGSTOP)
+            try:
+                until(is_down)
+            finally:
+                process.send_signal(signal.SIGCONT)
+            until(lambda: not is_down())
+        until(is_down)
 
 
 def test_an_answer_says_what_it_leaves_out(cluster):

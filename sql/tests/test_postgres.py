@@ -1,6 +1,7 @@
 """The same queries give the same columns and rows here and in PostgreSQL."""
 
 import json
+import random
 from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
@@ -8,9 +9,12 @@ from pathlib import Path
 import pytest
 
 from conftest import VIEW
+from generated import Query
 from servers import COLUMNS, postgres
+from values import SEED, agree, texts_of
 
 QUERIES = (Path(__file__).parent / "queries.sql").read_text().split(";\n")[:-1]
+GENERATED = 100
 
 
 @pytest.fixture(scope="module")
@@ -52,3 +56,19 @@ def test_a_query_has_the_rows_of_postgres(sql, reference, query):
         expected = answer(reference, query)
         assert expected[1]
         assert answer(sql, query, binary) == expected, (query, zone)
+
+
+@pytest.mark.parametrize("form", ["quoted", "text", "typed"])
+def test_a_generated_query_has_the_rows_of_postgres(sql, reference, form):
+    chance, wrong, answered = random.Random(f"{SEED} {form}"), [], 0
+    for connection in sql, reference:
+        connection.execute("SET TIME ZONE 'America/New_York'")
+    for _ in range(GENERATED):
+        query = Query(chance, form)
+        ours, theirs = (texts_of(it, query.sql, query.parameters) for it in (sql, reference))
+        if isinstance(theirs, list):
+            answered += 1
+            if not agree(ours, theirs):
+                wrong.append(f"{query.sql} {query.parameters}: {ours}, not {theirs}")
+    assert not wrong, "\n".join([f"SEED={SEED} scripts/sql.sh test_postgres.py", *wrong])
+    assert answered > GENERATED * 0.8

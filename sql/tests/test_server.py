@@ -1,9 +1,12 @@
 """What a query sees, its limits, views, and who may read."""
 
+import os
 import re
 import socket
 import struct
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -45,6 +48,21 @@ def test_a_query_waits_for_an_open_transaction_and_sees_no_aborted_event(cluster
     producer.abort_transaction()
     for condition in "true", "key IN ('a', 'b')", "key <> 'c'":
         assert rows(sql, f'SELECT data FROM "{topic}" WHERE {condition}') == [(2,)]
+
+
+def test_repeatable_read_keeps_the_ends_of_a_topic(cluster, sql):
+    topic = cluster.topic(1)
+    count = f'SELECT count(*) FROM "{topic}"'
+    sql.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+    assert rows(sql, count) == [(0,)]
+    cluster.quipu("append", topic, input="1")
+    assert rows(sql, count) == [(0,)]
+    sql.execute("COMMIT; BEGIN; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+    assert rows(sql, count) == [(1,)]
+    cluster.quipu("topic", "rm", topic, "--yes")
+    cluster.topic(1, topic)
+    with pytest.raises(errors.SerializationFailure):
+        sql.execute(count)
 
 
 def test_positions_order_the_events_of_several_topics(cluster, sql):
@@ -118,6 +136,11 @@ def test_views_are_shared_replaced_and_dropped(cluster, sql):
         ("SELECT key::int FROM airports", "22P02"),
         ("SELECT " + "1+" * 15_000 + "1", "54000"),
         ("SELECT " + "1+" * 400_000 + "1", "54000"),
+        ("SELECT count(*) FROM unnest(generate_series(1, 400000000))", "54000"),
+        ("SELECT repeat('ab', 1000000000)", "54000"),
+        ("SELECT 9223372036854775807 + partition FROM flights", "22003"),
+        ("SELECT sum(9223372036854775807) OVER () FROM airports", "22003"),
+        ("SELECT delay / 0 FROM departures", "22012"),
         ("SELECT " + "(" * 5_000, "42601"),
         (f"SET statement_timeout = '200ms'; {ENDLESS}", "57014"),
     ],
@@ -210,3 +233,20 @@ def test_a_user_reads_only_what_her_rules_allow(tmp_path):
         for login in {"password": "wrong"}, {"password": token, "sslmode": "disable"}, {}:
             with pytest.raises(psycopg.OperationalError, match="password|TLS"):
                 connect(port, **login)
+
+
+def test_statements_that_never_yield_do_not_stall_other_sessions(cluster):
+    query = b"SELECT levenshtein(repeat('a', 900000), repeat('b', 900000))"
+    with server(cluster) as (port, process), ExitStack() as sessions:
+
+        def running_threads():
+            states = Path(f"/proc/{process.pid}/task").glob("*/stat")
+            return sum(") R " in it.read_text() for it in states)
+
+        count = len(os.sched_getaffinity(0))
+        for busy in [connect(port) for _ in range(count)]:
+            sessions.callback(busy.close)
+            busy.pgconn.send_query(query)
+        until(lambda: running_threads() >= count)
+        with connect(port, connect_timeout=60) as sql:
+            assert rows(sql, "SELECT count(*) FROM airports") == [(2,)]

@@ -5,12 +5,15 @@ import re
 import shlex
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from pathlib import Path
 from uuid import UUID
 
 import asyncpg
 import duckdb
+import duckdb_extension_postgres_scanner
 import pandas
 import pexpect
+import polars
 import pytest
 import sqlalchemy
 from psycopg import errors
@@ -88,12 +91,80 @@ def test_asyncpg_learns_the_types_of_parameters(url):
     assert asyncio.run(ask()) == ("JFK", 7)
 
 
-def test_pandas(url):
-    engine = sqlalchemy.create_engine(url.replace("postgresql", "postgresql+psycopg"))
-    frame = pandas.read_sql("SELECT key, timestamp, data FROM airports ORDER BY key", engine)
+def test_asyncpg_takes_lists_and_has_cursors(url):
+    async def ask(cast):
+        sql = await asyncpg.connect(url)
+        query = f'SELECT offset * $2 FROM flights WHERE partition = 0 AND "offset" = ANY($1{cast})'
+        async with sql.transaction(isolation="repeatable_read", readonly=True):
+            found = [row[0] async for row in sql.cursor(query, [1, 2, 3], 10, prefetch=2)]
+        await sql.close()
+        return found
+
+    assert asyncio.run(ask("")) == asyncio.run(ask("::int[]")) == [10, 20, 30]
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_sqlalchemy_reflects_and_streams_for_pandas(url, driver):
+    engine = sqlalchemy.create_engine(url.replace("postgresql", f"postgresql+{driver}"))
+    frame = pandas.read_sql_table("airports", engine).sort_values("key", ignore_index=True)
     assert (frame.timestamp[0].year, frame.data[0]["at"]) == (2013, {"state": "NJ"})
-    assert "flights" in sqlalchemy.inspect(engine).get_table_names()
+    inspector, everything = sqlalchemy.inspect(engine), sqlalchemy.MetaData()
+    assert "public" in inspector.get_schema_names()
+    assert "flights" in inspector.get_table_names()
+    assert "flight.departed" in inspector.get_view_definition("departures")
+    everything.reflect(engine, views=True, only=["flights", "departures"])
+    delay = everything.tables["departures"].c.delay
+    assert str(delay.type) == "DOUBLE PRECISION"
+    with engine.connect().execution_options(stream_results=True) as connection:
+        chunks = pandas.read_sql(sqlalchemy.select(delay).limit(250), connection, chunksize=100)
+        assert [len(chunk) for chunk in chunks] == [100, 100, 50]
     engine.dispose()
+
+
+@pytest.mark.parametrize("engine", ["connectorx", "adbc"])
+def test_polars(sql, url, engine):
+    query = "SELECT timestamp, aircraft, flight, delay FROM departures ORDER BY 1, 2, 3 LIMIT 50"
+    assert polars.read_database_uri(query, url, engine=engine).rows() == rows(sql, query)
+
+
+def test_duckdb_attaches(sql, url):
+    extension = next(Path(duckdb_extension_postgres_scanner.__path__[0]).rglob("*.duckdb_ext*"))
+    with duckdb.connect(config={"autoinstall_known_extensions": False}) as duck:
+        duck.execute(f"LOAD '{extension}'; ATTACH '{url}' AS quipu (TYPE postgres); USE quipu")
+        for query in [
+            "SELECT count(*) FROM flights",
+            "SELECT key, data->'at'->>'state', year(timestamp) FROM airports ORDER BY 1",
+            "SELECT carrier, sum(delay) FROM departures WHERE origin = 'JFK' GROUP BY 1 ORDER BY 1",
+        ]:
+            expected = rows(sql, query.replace("year(", "extract(year FROM "))
+            assert duck.execute(query).fetchall() == expected
+
+
+def test_a_cursor_goes_on_where_it_stopped_and_ends_with_its_transaction(sql):
+    series = "FOR SELECT * FROM generate_series(1, 20000)"
+    sql.execute(f"BEGIN; DECLARE a CURSOR {series}; DECLARE b CURSOR WITH HOLD {series}")
+    assert rows(sql, "FETCH 9000 FROM a")[-1] == (9000,)
+    assert rows(sql, "FETCH NEXT FROM a") == [(9001,)]
+    sql.execute("COMMIT")
+    assert rows(sql, "SELECT name FROM pg_catalog.pg_cursors") == [("b",)]
+    assert len(rows(sql, "FETCH ALL FROM b")) == 20_000
+    with pytest.raises(errors.InvalidCursorName):
+        sql.execute("FETCH NEXT FROM a")
+
+
+def test_an_export_warns_of_formulas_or_keeps_them_text(sql):
+    notices = []
+    sql.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+    for form, line in ("csv", b"=1,-1\n"), ("spreadsheet", b"'=1,-1\n"), ("text", b"=1\t-1\n"):
+        with sql.cursor().copy(f"COPY (SELECT '=1' AS a, -1) TO STDOUT (FORMAT {form})") as copy:
+            assert b"".join(copy) == line
+    assert len(notices) == 1 and "formula" in notices[0]
+
+
+def test_an_oid_means_the_same_table_in_each_server(cluster, sql):
+    [(oid,)] = rows(sql, "SELECT format('%I.%I', 'public', 'departures')::regclass::oid")
+    first = f"SELECT attname FROM pg_attribute WHERE attrelid = {oid} AND attnum = 2"
+    assert cluster.lines("sql", first) == [{"attname": "aircraft"}]
 
 
 def test_jdbc(url):

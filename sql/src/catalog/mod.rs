@@ -1,8 +1,9 @@
 //! Finds the topics and views that one statement names, and plans it. Nothing is kept for the next
 //! statement, which so sees every earlier change.
 //!
-//! `views` stores the views, and `system` has the tables that describe the others.
+//! `views` stores the views. `system` has the tables that describe the others, by their `oids`.
 
+mod oids;
 mod system;
 mod views;
 
@@ -15,8 +16,8 @@ use datafusion::catalog::{
 };
 use datafusion::common::tree_node::TreeNodeRecursion;
 use datafusion::datasource::ViewTable;
-use datafusion::execution::SessionState;
 use datafusion::execution::context::SQLOptions;
+use datafusion::execution::{FunctionRegistry, SessionState};
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::parser::Statement as Planned;
 use datafusion::sql::planner::object_name_to_table_reference;
@@ -24,6 +25,7 @@ use datafusion::sql::sqlparser::ast::{CreateView, Expr, ObjectName, Statement, v
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+pub use self::oids::BUILT_IN;
 pub use self::system::SystemTables;
 use self::views::Views;
 use crate::error::{Result, SqlError, SqlState, not_supported};
@@ -65,6 +67,9 @@ impl<'a> Catalog<'a> {
     ) -> BoxFuture<'_, Result<LogicalPlan>> {
         async move {
             let is_whole = names_column_of_log(&statement);
+            if depth == 0 && dialect::names_table_by_cast(&statement) {
+                self.describe_tables().await?;
+            }
             let statement =
                 Planned::Statement(Box::new(dialect::rewrite(statement, &self.session.settings)?));
             let tables = self.state.resolve_table_references(&statement)?;
@@ -77,7 +82,9 @@ impl<'a> Catalog<'a> {
                     "pg_catalog" | "information_schema" if depth > 0 => {
                         return Err(not_supported("a view of a system table"));
                     }
-                    "pg_catalog" | "information_schema" => self.add_system_tables().await?,
+                    schema @ ("pg_catalog" | "information_schema") => {
+                        self.add_system_table(schema, table.table()).await?;
+                    }
                     _ => return Err(undefined(&table.to_string())),
                 }
             }
@@ -207,8 +214,26 @@ impl<'a> Catalog<'a> {
         Ok(self.views.insert(views))
     }
 
+    async fn add_system_table(&mut self, schema: &str, name: &str) -> Result<()> {
+        self.describe_tables().await?;
+        let Some(tables) = self.database.schema(schema).filter(|it| !it.table_exist(name)) else {
+            return Ok(());
+        };
+        let table = match system::view(schema, name) {
+            Some(query) => {
+                let plan = self.plan(Statement::Query(Box::new(query.clone())), 0).await?;
+                Some(Arc::new(ViewTable::new(plan, None)) as _)
+            }
+            None if schema == "pg_catalog" => self.session.engine.system_tables.get(name).await?,
+            None => None,
+        };
+        let table = table.ok_or_else(|| undefined(&format!("{schema}.{name}")))?;
+        tables.register_table(name.into(), table)?;
+        Ok(())
+    }
+
     /// Lists the topics that the user may describe, and the views that can be planned for her.
-    async fn add_system_tables(&mut self) -> Result<()> {
+    async fn describe_tables(&mut self) -> Result<()> {
         if self.database.schema("pg_catalog").is_some() {
             return Ok(());
         }
@@ -224,7 +249,10 @@ impl<'a> Catalog<'a> {
                 .await
                 .or_else(|it| if it.state == SqlState::CLUSTER { Err(it) } else { Ok(()) })?;
         }
-        self.session.system_tables.describe(self.tables.clone(), &self.database).await
+        for function in system::describe(&*self.tables, self.session, &self.database).await? {
+            self.state.register_udf(Arc::new(function))?;
+        }
+        Ok(())
     }
 }
 

@@ -3,13 +3,14 @@
 use datafusion::sql::sqlparser::ast::{
     Array, BinaryOperator, DataType, Expr, Function, FunctionArg,
 };
-use datafusion::sql::sqlparser::ast::{FunctionArgExpr, FunctionArguments, Interval, Value};
-use pgwire::api::Type;
-use pgwire::types::FromSqlText;
+use datafusion::sql::sqlparser::ast::{
+    FunctionArgExpr, FunctionArguments, Interval, TableFactor, Value,
+};
 
 use super::names::unqualified;
 use super::{expression, string};
 use crate::error::{Result, SqlState, not_supported};
+use crate::functions::parsing::{array_elements, with_units};
 use crate::settings::Settings;
 
 /// The patterns of `to_char`, each before those that begin it, with those of `strftime`.
@@ -42,8 +43,14 @@ pub fn rewrite(expr: &mut Expr, settings: &Settings) -> Result<Option<Expr>> {
             }
             function(call, settings)
         }
-        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. } => {
-            in_list(left, elements(right)?, false)
+        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. }
+            if let list @ Some(_) = elements(right)? =>
+        {
+            in_list(left, list, false)
+        }
+        Expr::AnyOp { right, .. } if !matches!(**right, Expr::Subquery(_)) => {
+            let array = *right.clone();
+            expression("$1 OR any_of_none($2)", &[expr.clone(), array]).map(Some)
         }
         Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => {
             in_list(left, elements(right)?, true)
@@ -73,10 +80,16 @@ pub fn rewrite(expr: &mut Expr, settings: &Settings) -> Result<Option<Expr>> {
             let template = format!("$1 {} -$2", op.trim_end_matches('-'));
             expression(&template, &[*left.clone(), *right.clone()]).map(Some)
         }
-        Expr::Cast { expr: value, data_type: DataType::Interval { .. }, .. }
-        | Expr::Interval(Interval { value, .. }) => {
+        Expr::Interval(Interval { value, .. }) => {
             if let Some(words) = text(value).filter(|text| text.contains(':')) {
-                **value = string(Vec::from_iter(words.split(' ').map(with_units)).join(" "));
+                **value = string(with_units(words));
+            }
+            Ok(None)
+        }
+        Expr::Like { pattern, escape_char, .. } | Expr::ILike { pattern, escape_char, .. } => {
+            if let Some(escape) = escape_char.take() {
+                let arguments = [*pattern.clone(), Expr::Value(escape)];
+                **pattern = expression("like_escape($1, $2)", &arguments)?;
             }
             Ok(None)
         }
@@ -99,6 +112,27 @@ pub fn rewrite(expr: &mut Expr, settings: &Settings) -> Result<Option<Expr>> {
         }
         _ => Ok(None),
     }
+}
+
+/// A series of times takes quoted constants, and makes instants of dates.
+pub fn type_series(table: &mut TableFactor) -> Result<()> {
+    let TableFactor::Table { name, args: Some(call), .. } = table else { return Ok(()) };
+    if unqualified(name) != "generate_series" {
+        return Ok(());
+    }
+    let is_number = |text: &str| text.parse::<i64>().is_ok();
+    for (position, argument) in call.args.iter_mut().enumerate() {
+        let FunctionArg::Unnamed(FunctionArgExpr::Expr(value)) = argument else { continue };
+        let template = match (&*value, text(value)) {
+            (_, Some(text)) if is_number(text) => "$1::bigint",
+            (_, Some(_)) if position == 2 => "$1::interval",
+            (_, Some(_)) | (Expr::Cast { data_type: DataType::Date, .. }, _) => "$1::timestamptz",
+            (Expr::TypedString(it), _) if it.data_type == DataType::Date => "$1::timestamptz",
+            _ => continue,
+        };
+        *value = expression(template, std::slice::from_ref(value))?;
+    }
+    Ok(())
 }
 
 pub fn arguments(call: &Function) -> Option<Vec<Expr>> {
@@ -158,6 +192,10 @@ fn function(call: &Function, settings: &Settings) -> Result<Option<Expr>> {
             let cast = if text(origin).is_some() { "::timestamptz" } else { "" };
             expression(&format!("date_bin($1::interval, $2, $3{cast})"), &arguments)?
         }
+        ("date", [_]) => expression("$1::date", &arguments)?,
+        ("set_config", [name, value, _]) if settings.ignores(constant(name)?) => {
+            expression("$1::text", std::slice::from_ref(value))?
+        }
         ("date_part", _) => expression("$1::float8", &[Expr::Function(call.clone())])?,
         ("to_char" | "to_date" | "to_timestamp", [time, pattern]) => expression(
             &format!("{name}($1, $2)"),
@@ -165,14 +203,6 @@ fn function(call: &Function, settings: &Settings) -> Result<Option<Expr>> {
         )?,
         _ => return Ok(None),
     }))
-}
-
-/// `1:30` as `1 hours 30 minutes`.
-fn with_units(word: &str) -> String {
-    let Some((hours, rest)) = word.split_once(':') else { return word.into() };
-    let (minutes, seconds) = rest.split_once(':').unwrap_or((rest, "0"));
-    let sign = if hours.starts_with('-') { "-" } else { "" };
-    format!("{hours} hours {sign}{minutes} minutes {sign}{seconds} seconds")
 }
 
 fn strftime(mut pattern: &str) -> Result<String> {
@@ -191,16 +221,8 @@ fn strftime(mut pattern: &str) -> Result<String> {
 /// The elements of an array that is written out.
 fn elements(array: &Expr) -> Result<Option<Vec<Expr>>> {
     if let Some(text) = text(array) {
-        let parsed = Vec::<Option<String>>::from_sql_text(
-            &Type::TEXT_ARRAY,
-            text.as_bytes(),
-            &<_>::default(),
-        );
-        let parsed = parsed
-            .map_err(|error| SqlState::INVALID_TEXT.error(format!("invalid array: {error}")))?;
-        return Ok(Some(
-            parsed.into_iter().map(|it| it.map_or(Expr::value(Value::Null), string)).collect(),
-        ));
+        let each = array_elements(text)?.into_iter();
+        return Ok(Some(each.map(|it| it.map_or(Expr::value(Value::Null), string)).collect()));
     }
     match array {
         Expr::Array(array) => Ok(Some(array.elem.clone())),

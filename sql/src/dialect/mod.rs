@@ -1,39 +1,46 @@
 //! Parses PostgreSQL's SQL, and rewrites what DataFusion lacks or would understand differently.
 //!
-//! `introspection` is for queries of the catalog, and the other modules for all.
+//! - On the syntax tree work `expressions`, `names`, `refusals` and `size`, and for queries of the
+//!   catalog `introspection`.
+//! - While it is planned, `typed` applies `constants`, `operators` and `calls`, and `unions` its own.
+//! - On the plan work `types`, `times` and `time_zone`.
 
+mod calls;
+mod constants;
 mod expressions;
 mod introspection;
 mod names;
+mod operators;
 mod refusals;
+mod size;
 mod time_zone;
 mod times;
+mod typed;
 mod types;
+mod unions;
 
 use std::ops::ControlFlow;
 
 use datafusion::sql::sqlparser::ast::{
     CopySource, Expr, Ident, LimitClause, Query, Select, Statement, TableFactor, Value,
 };
-use datafusion::sql::sqlparser::ast::{
-    Visit, VisitMut, Visitor, VisitorMut, visit_expressions_mut,
-};
+use datafusion::sql::sqlparser::ast::{VisitMut, VisitorMut, visit_expressions_mut};
 use datafusion::sql::sqlparser::dialect::PostgreSqlDialect;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::Token;
 
-pub use self::names::column_name;
+pub use self::introspection::names_table_by_cast;
+pub use self::names::{column_name, folded};
 pub use self::refusals::check_subqueries;
 pub use self::time_zone::timezone;
-pub use self::times::{DateSums, with_seconds};
-pub use self::types::Types;
+pub use self::typed::Typed;
+pub use self::types::{OIDS, Types};
+pub use self::unions::Unions;
 use crate::error::{Result, SqlError, SqlState, not_supported};
 use crate::limits;
 use crate::settings::Settings;
 
 struct Rewriter<'a>(&'a Settings);
-
-struct Depth(usize);
 
 pub fn parse(sql: &str) -> Result<Vec<Statement>> {
     let too_complex =
@@ -54,10 +61,7 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>> {
     }
     let statements =
         Parser::new(&PostgreSqlDialect {}).with_tokens_with_locations(tokens).parse_statements()?;
-    match Visit::visit(&statements, &mut Depth(0)) {
-        ControlFlow::Continue(()) => Ok(statements),
-        ControlFlow::Break(()) => Err(too_complex()),
-    }
+    if size::is_within_limits(&statements) { Ok(statements) } else { Err(too_complex()) }
 }
 
 pub fn rewrite(mut statement: Statement, settings: &Settings) -> Result<Statement> {
@@ -70,9 +74,11 @@ pub fn rewrite(mut statement: Statement, settings: &Settings) -> Result<Statemen
     }
     statement = introspection::rewrite(statement)?;
     refusals::check_syntax(&statement)?;
-    VisitMut::visit(&mut statement, &mut Rewriter(settings))
-        .break_value()
-        .map_or(Ok(statement), Err)
+    if let ControlFlow::Break(error) = statement.visit(&mut Rewriter(settings)) {
+        return Err(error);
+    }
+    typed::mark(&mut statement);
+    Ok(statement)
 }
 
 /// A text that parses to the same query. `Display` alone loses quotes within strings.
@@ -167,6 +173,10 @@ impl VisitorMut for Rewriter<'_> {
         ControlFlow::Continue(())
     }
 
+    fn post_visit_query(&mut self, query: &mut Query) -> ControlFlow<SqlError> {
+        unions::mark(query).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+    }
+
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlError> {
         names::name_columns(&mut select.projection);
         ControlFlow::Continue(())
@@ -174,28 +184,10 @@ impl VisitorMut for Rewriter<'_> {
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlError> {
         names::name_series(table);
-        ControlFlow::Continue(())
+        expressions::type_series(table).map_or_else(ControlFlow::Break, ControlFlow::Continue)
     }
 
     fn post_visit_expr(&mut self, expr: &mut Expr) -> ControlFlow<SqlError> {
         replace(expressions::rewrite(expr, self.0), expr)
-    }
-}
-
-impl Visitor for Depth {
-    type Break = ();
-
-    fn pre_visit_expr(&mut self, _: &Expr) -> ControlFlow<()> {
-        self.0 += 1;
-        if self.0 > limits::EXPRESSION_DEPTH_MAX {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
-    }
-
-    fn post_visit_expr(&mut self, _: &Expr) -> ControlFlow<()> {
-        self.0 -= 1;
-        ControlFlow::Continue(())
     }
 }

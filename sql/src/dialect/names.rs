@@ -25,7 +25,8 @@ pub fn name_columns(items: &mut [SelectItem]) {
             }
             _ => continue,
         };
-        if !taken.insert(name.clone()) || (is_column && has_all) {
+        let may_repeat = matches!(&*item, SelectItem::UnnamedExpr(it) if is_named_as_column(it));
+        if !taken.insert(name.clone()) || (may_repeat && has_all) {
             name = format!("{name}{SUFFIX}{position}");
         } else if is_column {
             continue;
@@ -54,6 +55,13 @@ pub fn unqualified(name: &ObjectName) -> String {
     name.0.last().and_then(|part| part.as_ident()).map(folded).unwrap_or_default()
 }
 
+fn is_named_as_column(expr: &Expr) -> bool {
+    match expr {
+        Expr::Cast { expr, .. } | Expr::Nested(expr) => is_named_as_column(expr),
+        _ => matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_)),
+    }
+}
+
 fn name_of(expr: &Expr) -> Option<String> {
     Some(match expr {
         Expr::Identifier(name) => folded(name),
@@ -79,6 +87,6 @@ fn name_of(expr: &Expr) -> Option<String> {
     })
 }
 
-fn folded(name: &Ident) -> String {
+pub fn folded(name: &Ident) -> String {
     if name.quote_style.is_some() { name.value.clone() } else { name.value.to_ascii_lowercase() }
 }

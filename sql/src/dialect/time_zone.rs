@@ -8,6 +8,8 @@ use datafusion::logical_expr::simplify::{ExprSimplifyResult, SimplifyContext};
 use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl};
 use datafusion::logical_expr::{Signature, Volatility, cast};
 
+use crate::settings;
+
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct TimeZone(Signature);
 
@@ -32,13 +34,7 @@ impl ScalarUDFImpl for TimeZone {
     }
 
     fn simplify(&self, args: Vec<Expr>, info: &SimplifyContext) -> Result<ExprSimplifyResult> {
-        let zone = args[0].as_literal().and_then(|zone| zone.try_as_str()?);
-        // PostgreSQL would count a bare offset westwards.
-        if zone.is_none_or(|zone| zone.starts_with(['+', '-'])) {
-            return plan_err!("AT TIME ZONE needs a constant name, such as 'Europe/Berlin'");
-        }
-        let zone = zone.map(|zone| if zone == "utc" { "UTC" } else { zone });
-        let zoned = cast(args[1].clone(), timestamp(zone));
+        let zoned = cast(args[1].clone(), timestamp(Some(&zone_of(&args[0])?)));
         Ok(ExprSimplifyResult::Simplified(match info.get_data_type(&args[1])? {
             DataType::Timestamp(_, None) => cast(zoned, timestamp(Some("UTC"))),
             _ => to_local_time(vec![zoned]),
@@ -48,6 +44,13 @@ impl ScalarUDFImpl for TimeZone {
     fn invoke_with_args(&self, _: ScalarFunctionArgs) -> Result<ColumnarValue> {
         internal_err!("timezone was not simplified")
     }
+}
+
+pub fn zone_of(name: &Expr) -> Result<String> {
+    let zone = name.as_literal().and_then(|it| it.try_as_str()?).and_then(settings::zone);
+    // Here PostgreSQL takes these for fixed offsets.
+    let zone = zone.filter(|it| !["CET", "EET", "MET", "WET"].contains(&&**it));
+    zone.map_or_else(|| plan_err!("a time zone must be a constant, such as 'Europe/Berlin'"), Ok)
 }
 
 fn timestamp(zone: Option<&str>) -> DataType {

@@ -1,46 +1,16 @@
-//! PostgreSQL's comparisons, sums and parts of times and intervals.
+//! PostgreSQL's comparisons and parts of times and intervals.
 
-use std::sync::Arc;
-
-use datafusion::arrow::array::{AsArray, Float64Array};
-use datafusion::arrow::datatypes::{DataType, IntervalMonthDayNanoType, IntervalUnit, TimeUnit};
+use datafusion::arrow::array::Float64Array;
+use datafusion::arrow::datatypes::DataType;
 use datafusion::common::tree_node::{Transformed, TreeNode, TreeNodeRecursion};
 use datafusion::common::{DFSchema, Result, not_impl_err};
 use datafusion::functions::expr_fn::date_part;
-use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
-use datafusion::logical_expr::{
-    ColumnarValue, Expr, ExprSchemable, Volatility, cast, create_udf, lit,
-};
-use datafusion::sql::sqlparser::ast::BinaryOperator;
+use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit};
 
-const INTERVAL: DataType = DataType::Interval(IntervalUnit::MonthDayNano);
+use crate::functions::parsing::for_cast;
+use crate::functions::{INTERVAL, function, intervals};
+
 const DAY_SECONDS: f64 = 86_400.0;
-
-/// A date plus an interval is a timestamp. Arrow would drop the hours.
-#[derive(Debug)]
-pub struct DateSums;
-
-impl ExprPlanner for DateSums {
-    fn plan_binary_op(
-        &self,
-        mut expr: RawBinaryExpr,
-        schema: &DFSchema,
-    ) -> Result<PlannerResult<RawBinaryExpr>> {
-        if matches!(expr.op, BinaryOperator::Plus | BinaryOperator::Minus) {
-            let timestamp = DataType::Timestamp(TimeUnit::Microsecond, None);
-            match (expr.left.get_type(schema), expr.right.get_type(schema)) {
-                (Ok(DataType::Date32), Ok(other)) if is_span(&other) => {
-                    expr.left = cast(expr.left, timestamp)
-                }
-                (Ok(other), Ok(DataType::Date32)) if is_span(&other) => {
-                    expr.right = cast(expr.right, timestamp)
-                }
-                _ => {}
-            }
-        }
-        Ok(PlannerResult::Original(expr))
-    }
-}
 
 /// Compares intervals by their length, where Arrow takes days before hours. Gives the dates and
 /// texts that are compared with a timestamp its type, and so its time zone.
@@ -51,7 +21,9 @@ pub fn comparison(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         Ok(TreeNodeRecursion::Continue)
     })?;
     if types.iter().any(is_span) {
-        return expr.map_children(|it| interval_part("length", it, false).map(Transformed::yes));
+        let length =
+            function("length", &[INTERVAL], DataType::Float64, |it| Ok(intervals::seconds(&it[0])));
+        return expr.map_children(|it| Ok(Transformed::yes(length.call(vec![cast(it, INTERVAL)]))));
     }
     let timestamps = types.iter().filter(|it| matches!(it, DataType::Timestamp(..)));
     let Some(common) = timestamps.min_by_key(|it| matches!(it, DataType::Timestamp(_, None)))
@@ -59,21 +31,12 @@ pub fn comparison(expr: Expr, schema: &DFSchema) -> Result<Transformed<Expr>> {
         return Ok(Transformed::no(expr));
     };
     expr.map_children(|operand| match operand.get_type(schema) {
-        Ok(DataType::Date32 | DataType::Utf8 | DataType::Timestamp(_, None)) => {
-            with_seconds(operand).cast_to(common, schema).map(Transformed::yes)
+        Ok(DataType::Utf8) => Ok(Transformed::yes(cast(for_cast(operand, common), common.clone()))),
+        Ok(DataType::Date32 | DataType::Timestamp(_, None)) => {
+            operand.cast_to(common, schema).map(Transformed::yes)
         }
         _ => Ok(Transformed::no(operand)),
     })
-}
-
-/// Completes a constant like `'2013-01-02 10:00'`, which Arrow does not parse.
-pub fn with_seconds(time: Expr) -> Expr {
-    match time.as_literal().and_then(|it| it.try_as_str()??.split_at_checked(16)) {
-        Some((minute, zone)) if minute.as_bytes()[13] == b':' && !zone.starts_with(':') => {
-            lit(format!("{minute}:00{zone}"))
-        }
-        _ => time,
-    }
 }
 
 /// `date_part`, with the fraction of the seconds.
@@ -81,23 +44,19 @@ pub fn part(name: &Expr, of: Expr, schema: &DFSchema) -> Result<Expr> {
     let unit = name.as_literal().map(|it| it.to_string().to_lowercase()).unwrap_or_default();
     let micros = |of| cast(date_part(lit("microsecond"), of), DataType::Float64);
     Ok(match (unit.trim_matches('\'').trim_end_matches('s'), of.get_type(schema)?) {
-        (unit, span) if is_span(&span) => interval_part(unit, of, span != INTERVAL)?,
+        (unit, span) if is_span(&span) => interval_part(unit, intervals::interval(of, &span))?,
         ("second", _) => micros(of) / lit(1e6),
         ("millisecond", _) => micros(of) / lit(1e3),
         _ => date_part(name.clone(), of),
     })
 }
 
-fn is_span(data_type: &DataType) -> bool {
+pub fn is_span(data_type: &DataType) -> bool {
     matches!(data_type, DataType::Interval(_) | DataType::Duration(_))
 }
 
-/// In a difference of times, 24 hours count as a day.
-fn interval_part(unit: &str, interval: Expr, is_difference: bool) -> Result<Expr> {
+fn interval_part(unit: &str, interval: Expr) -> Result<Expr> {
     let part: fn([f64; 4]) -> f64 = match unit {
-        "length" => |[years, months, days, seconds]| {
-            (years * 360.0 + months * 30.0 + days) * DAY_SECONDS + seconds
-        },
         "epoch" => |[years, months, days, seconds]| {
             (years * 365.25 + months * 30.0 + days) * DAY_SECONDS + seconds
         },
@@ -109,25 +68,14 @@ fn interval_part(unit: &str, interval: Expr, is_difference: bool) -> Result<Expr
         "second" => |[.., seconds]| (seconds % 60.0 * 1e6).round() / 1e6,
         _ => return not_impl_err!("the part {unit} of an interval"),
     };
-    let function = move |arguments: &[ColumnarValue]| {
-        let arrays = ColumnarValue::values_to_arrays(arguments)?;
-        let parts: Float64Array =
-            arrays[0].as_primitive::<IntervalMonthDayNanoType>().unary(|it| {
-                let seconds = it.nanoseconds as f64 / 1e9;
-                let more_days = if is_difference { (seconds / DAY_SECONDS).trunc() } else { 0.0 };
+    let udf =
+        function(&format!("interval_{unit}"), &[INTERVAL], DataType::Float64, move |arrays| {
+            let parts: Float64Array = intervals::of(&arrays[0]).unary(|it| {
                 let [years, months, days] =
                     [it.months / 12, it.months % 12, it.days].map(f64::from);
-                part([years, months, days + more_days, seconds - more_days * DAY_SECONDS])
+                part([years, months, days, it.nanoseconds as f64 / 1e9])
             });
-        Ok(ColumnarValue::Array(Arc::new(parts)))
-    };
-    let name = format!("interval_{unit}");
-    let udf = create_udf(
-        &name,
-        vec![INTERVAL],
-        DataType::Float64,
-        Volatility::Immutable,
-        Arc::new(function),
-    );
+            Ok(parts)
+        });
     Ok(udf.call(vec![cast(interval, INTERVAL)]))
 }

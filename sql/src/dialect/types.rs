@@ -17,12 +17,19 @@ use super::names::unqualified;
 use super::times;
 use crate::json::JSON;
 
+/// Names the field of a cast to this type, which Arrow does not tell from `int[]`.
+pub const OIDS: &str = "oid[]";
+
 #[derive(Debug)]
 pub struct Types;
 
 impl TypePlanner for Types {
     fn plan_type_field(&self, named: &Named) -> Result<Option<FieldRef>> {
         let data_type = match named {
+            Named::Array(_) if named.to_string().eq_ignore_ascii_case(OIDS) => {
+                let list = DataType::new_list(DataType::Int32, true);
+                return Ok(Some(Arc::new(Field::new(OIDS, list, true))));
+            }
             Named::JSON | Named::JSONB => JSON,
             Named::Float(ExactNumberInfo::None | ExactNumberInfo::Precision(25..)) => {
                 DataType::Float64
@@ -73,7 +80,6 @@ impl FunctionRewrite for Types {
             (time, Ok(DataType::Timestamp(_, Some(_))), DataType::Timestamp(_, None)) => {
                 to_local_time(vec![time])
             }
-            (time, _, DataType::Timestamp(..)) => times::with_seconds(time),
             (other, ..) => other,
         };
         Ok(Transformed::yes(Expr::Cast(cast)))

@@ -1,18 +1,19 @@
 //! Answers the simple and the extended query protocol. Rows are sent as they come, and a timeout
 //! or a cancellation ends a statement at any point.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::Arc;
 
 use datafusion::execution::SendableRecordBatchStream as Batches;
-use datafusion::sql::sqlparser::ast::{DiscardObject, Expr, Statement, Value};
+use datafusion::sql::sqlparser::ast::{
+    CloseCursor, Declare, DiscardObject, Expr, Statement, Value,
+};
 use futures::{FutureExt, SinkExt, TryStreamExt};
 use pgwire::api::portal::Format;
 use pgwire::api::results::FieldInfo;
 use pgwire::api::{ConnectionHandle, Type};
 use pgwire::messages::copy::{CopyData, CopyDone, CopyOutResponse};
-use pgwire::messages::data::{DataRow, NoData, ParameterDescription, RowDescription};
+use pgwire::messages::data::{NoData, ParameterDescription, RowDescription};
 use pgwire::messages::extendedquery::{
     Bind, BindComplete, CloseComplete, Parse, ParseComplete, PortalSuspended,
 };
@@ -21,9 +22,10 @@ use pgwire::messages::response::{
 };
 use pgwire::messages::startup::ParameterStatus;
 
+use super::portal::{Fields, Portal, Rows, count_of};
 use super::{Backend, Frontend, Socket, parameters};
-use crate::error::{Result, SqlError, SqlState};
-use crate::export::Export;
+use crate::error::{Result, SqlError, SqlState, not_supported};
+use crate::export::{self, Export};
 use crate::session::{Outcome, Session, returns_rows};
 use crate::settings::Settings;
 use crate::{dialect, limits, rows};
@@ -48,19 +50,6 @@ struct Prepared {
     types: Vec<Option<Type>>,
     /// The types of the columns, if the client has asked for them.
     columns: Option<Vec<Type>>,
-}
-
-enum Portal {
-    Empty,
-    Command(Box<Statement>),
-    Rows(Rows),
-}
-
-struct Rows {
-    fields: Arc<Vec<FieldInfo>>,
-    /// `None` after the last one.
-    batches: Option<Batches>,
-    unsent: VecDeque<DataRow>,
 }
 
 impl<'a> Connection<'a> {
@@ -188,10 +177,13 @@ impl<'a> Connection<'a> {
                 .iter()
                 .map(|it| parameters::typed(Expr::value(Value::Null), it.as_ref()));
             dialect::bind(&mut statement, &nulls.collect::<Result<Vec<_>>>()?);
-            let plan = self.session.describe(statement).await?;
-            fields = plan
-                .map(|plan| rows::fields(&rows::schema(&plan), &Format::UnifiedText))
-                .transpose()?;
+            let schema = match statement {
+                Statement::Fetch { name, .. } => {
+                    Some(self.cursor(&dialect::folded(&name))?.schema.clone())
+                }
+                _ => self.session.describe(statement).await?.as_ref().map(rows::schema),
+            };
+            fields = schema.map(|it| rows::fields(&it, &Format::UnifiedText)).transpose()?;
         }
         let oids = prepared.types.iter().flatten().map(Type::oid).collect();
         self.statements.insert(
@@ -231,34 +223,98 @@ impl<'a> Connection<'a> {
         self.statements.get(name).cloned().ok_or_else(missing)
     }
 
+    fn cursor(&mut self, name: &str) -> Result<&mut Rows> {
+        match self.portals.get_mut(name) {
+            Some(Portal::Rows(_, rows)) => Ok(rows),
+            _ => Err(SqlState::UNDEFINED_PORTAL.error(format!("cursor \"{name}\" does not exist"))),
+        }
+    }
+
     async fn open(&mut self, statement: Statement, format: &Format) -> Result<Portal> {
+        if let Statement::Fetch { name, direction, into: None, .. } = &statement {
+            self.session.check_transaction()?;
+            let cursor = dialect::folded(name);
+            let fields = rows::fields(&self.cursor(&cursor)?.schema, format)?;
+            return Ok(Portal::Fetch { fields, cursor, count: count_of(direction)? });
+        }
         if !returns_rows(&statement) {
             return Ok(Portal::Command(Box::new(statement)));
         }
+        self.session.cursors = self.portals.keys().filter(|it| !it.is_empty()).cloned().collect();
         let Outcome::Rows(batches) = self.session.run(statement).await? else {
             return Ok(Portal::Empty);
         };
-        let fields = rows::fields(&batches.schema(), format)?;
-        Ok(Portal::Rows(Rows { fields, batches: Some(batches), unsent: VecDeque::new() }))
+        Ok(Portal::Rows(rows::fields(&batches.schema(), format)?, Rows::new(batches)))
+    }
+
+    async fn declare(&mut self, cursor: &Declare) -> Result<()> {
+        let (Some(query), [name], None | Some(false), None | Some(false)) =
+            (&cursor.for_query, &cursor.names[..], cursor.binary, cursor.scroll)
+        else {
+            return Err(not_supported("a cursor that is binary or scrolls"));
+        };
+        let (name, is_held) = (dialect::folded(name), cursor.hold == Some(true));
+        if self.session.transaction.is_none() && !is_held {
+            return Err(
+                SqlState::NO_TRANSACTION.error("a cursor needs a transaction, or WITH HOLD")
+            );
+        }
+        if self.portals.contains_key(&name) {
+            return Err(
+                SqlState::DUPLICATE_CURSOR.error(format!("cursor \"{name}\" already exists"))
+            );
+        }
+        make_room(&mut self.portals, &name, limits::PORTALS_MAX, "open portals")?;
+        let portal = self.open(Statement::Query(query.clone()), &Format::UnifiedText).await?;
+        self.portals.insert(name.clone(), portal);
+        self.cursor(&name)?.is_held = is_held;
+        Ok(())
+    }
+
+    /// Returns the number of rows.
+    async fn send_rows(
+        &mut self,
+        rows: &mut Rows,
+        fields: &Fields,
+        rows_max: usize,
+    ) -> Result<usize> {
+        let mut count = 0;
+        while count < rows_max
+            && let Some(batch) = rows.next(rows_max - count).await?
+        {
+            for row in rows::encode(&batch, fields)? {
+                self.send(Backend::DataRow(row)).await?;
+            }
+            count += batch.num_rows();
+        }
+        Ok(count)
     }
 
     /// A `rows_max` of 0 is no limit.
     async fn execute(&mut self, portal: &mut Portal, rows_max: usize) -> Result<()> {
+        let rows_max = if rows_max == 0 { usize::MAX } else { rows_max };
+        let suspended = || Backend::PortalSuspended(PortalSuspended::new());
         let tag = match portal {
             Portal::Empty => {
                 return self.send(Backend::EmptyQueryResponse(EmptyQueryResponse::new())).await;
             }
             Portal::Command(statement) => self.command(statement).await?,
-            Portal::Rows(rows) => {
-                let mut count = 0;
-                while let Some(row) = rows.next().await? {
-                    self.send(Backend::DataRow(row)).await?;
-                    count += 1;
-                    if count == rows_max {
-                        return self.send(Backend::PortalSuspended(PortalSuspended::new())).await;
-                    }
+            Portal::Rows(fields, rows) => match self.send_rows(rows, fields, rows_max).await? {
+                sent if sent == rows_max => return self.send(suspended()).await,
+                sent => format!("SELECT {sent}"),
+            },
+            Portal::Fetch { fields, cursor, count } => {
+                // After an error the cursor stays closed, so that it skips no rows.
+                let Some(Portal::Rows(own, mut rows)) = self.portals.remove(cursor) else {
+                    return Err(SqlState::UNDEFINED_PORTAL.error("the cursor was closed"));
+                };
+                let sent = self.send_rows(&mut rows, fields, rows_max.min(*count)).await?;
+                self.portals.insert(cursor.clone(), Portal::Rows(own, rows));
+                *count -= sent;
+                if sent == rows_max {
+                    return self.send(suspended()).await;
                 }
-                format!("SELECT {count}")
+                format!("FETCH {sent}")
             }
         };
         if let Some(warning) = self.session.warning.take() {
@@ -271,18 +327,38 @@ impl<'a> Connection<'a> {
     }
 
     async fn command(&mut self, statement: &Statement) -> Result<String> {
+        match statement {
+            Statement::Declare { stmts } if let [cursor] = &stmts[..] => {
+                return self.declare(cursor).await.map(|()| "DECLARE CURSOR".into());
+            }
+            Statement::Close { cursor } => {
+                match cursor {
+                    CloseCursor::All => self.portals.clear(),
+                    CloseCursor::Specific { name } => {
+                        drop(self.portals.remove(&dialect::folded(name)))
+                    }
+                }
+                return Ok("CLOSE CURSOR".into());
+            }
+            _ => {}
+        }
         let outcome = self.session.run(statement.clone()).await?;
         match statement {
             Statement::Deallocate { name, .. } if !name.value.eq_ignore_ascii_case("all") => {
                 self.statements.remove(&name.value);
             }
-            Statement::Deallocate { .. }
-            | Statement::Discard { object_type: DiscardObject::ALL } => self.statements.clear(),
+            Statement::Deallocate { .. } => self.statements.clear(),
+            Statement::Discard { object_type: DiscardObject::ALL } => {
+                self.statements.clear();
+                self.portals.clear();
+            }
             _ => {}
         }
         match outcome {
             Outcome::Done(tag) => Ok(tag.into()),
-            Outcome::Export(export, batches) if export.file.is_none() && !export.is_parquet => {
+            Outcome::Export(export, batches)
+                if export.file.is_none() && export.format != export::Format::Parquet =>
+            {
                 self.copy(&export, batches).await
             }
             _ => Err(SqlState::PERMISSION_DENIED
@@ -291,25 +367,33 @@ impl<'a> Connection<'a> {
     }
 
     async fn copy(&mut self, export: &Export, mut batches: Batches) -> Result<String> {
-        let formats = vec![0; batches.schema().fields().len()];
-        let columns = formats
-            .len()
-            .try_into()
-            .map_err(|_| SqlState::LIMIT_EXCEEDED.error("too many columns"))?;
-        self.send(Backend::CopyOutResponse(CopyOutResponse::new(0, columns, formats))).await?;
-        let (mut lines, mut count) = (Vec::from_iter(export.header(&batches.schema())), 0);
-        loop {
-            for line in lines {
-                self.send(Backend::CopyData(CopyData::new(line.into()))).await?;
+        let (schema, code) = (batches.schema(), i8::from(export.format == export::Format::Binary));
+        let (columns, codes) =
+            (export::column_count(&schema)?, vec![code.into(); schema.fields().len()]);
+        self.send(Backend::CopyOutResponse(CopyOutResponse::new(code, columns, codes))).await?;
+        // Drivers expect the binary header in the message of the first row.
+        let (mut unsent, mut count) = (export.header(&schema), 0);
+        let data = |bytes: Vec<u8>| Backend::CopyData(CopyData::new(bytes.into()));
+        if code == 0 && !unsent.is_empty() {
+            self.send(data(std::mem::take(&mut unsent))).await?;
+        }
+        while let Some(batch) = batches.try_next().await? {
+            for row in export.rows(&batch, &self.session.warning)? {
+                unsent.extend(row);
+                self.send(data(std::mem::take(&mut unsent))).await?;
             }
-            let Some(batch) = batches.try_next().await? else { break };
-            (lines, count) = (export.lines(&batch)?, count + batch.num_rows());
+            count += batch.num_rows();
+        }
+        unsent.extend(export.trailer());
+        if !unsent.is_empty() {
+            self.send(data(unsent)).await?;
         }
         self.send(Backend::CopyDone(CopyDone::new())).await?;
         Ok(format!("COPY {count}"))
     }
 
     async fn fail(&mut self, error: &SqlError) -> Result<()> {
+        tracing::debug!(%error, "a statement has failed");
         self.session.transaction.iter_mut().for_each(|it| it.has_failed = true);
         self.session.warning.take();
         Ok(self.socket.send(Backend::ErrorResponse(error.info("ERROR").into())).await?)
@@ -328,7 +412,7 @@ impl<'a> Connection<'a> {
             Some(transaction) if transaction.has_failed => TransactionStatus::Error,
             Some(_) => TransactionStatus::Transaction,
             None => {
-                self.portals.clear();
+                self.portals.retain(|_, it| matches!(it, Portal::Rows(_, rows) if rows.is_held));
                 TransactionStatus::Idle
             }
         };
@@ -337,26 +421,6 @@ impl<'a> Connection<'a> {
 
     async fn send(&mut self, message: Backend) -> Result<()> {
         Ok(self.socket.feed(message).await?)
-    }
-}
-
-impl Portal {
-    fn fields(&self) -> Option<Arc<Vec<FieldInfo>>> {
-        if let Self::Rows(rows) = self { Some(rows.fields.clone()) } else { None }
-    }
-}
-
-impl Rows {
-    async fn next(&mut self) -> Result<Option<DataRow>> {
-        while self.unsent.is_empty()
-            && let Some(batches) = &mut self.batches
-        {
-            match batches.try_next().await? {
-                Some(batch) => self.unsent = rows::encode(&batch, &self.fields)?.into(),
-                None => self.batches = None,
-            }
-        }
-        Ok(self.unsent.pop_front())
     }
 }
 
@@ -392,7 +456,7 @@ fn make_room<T>(
     Ok(())
 }
 
-fn description(fields: Option<Arc<Vec<FieldInfo>>>) -> Backend {
+fn description(fields: Option<Fields>) -> Backend {
     match fields {
         Some(fields) => {
             Backend::RowDescription(RowDescription::new(fields.iter().map(Into::into).collect()))

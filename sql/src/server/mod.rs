@@ -5,6 +5,7 @@
 
 mod connection;
 mod parameters;
+mod portal;
 mod socket;
 
 use std::collections::BTreeMap;
@@ -28,6 +29,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use tokio_util::sync::CancellationToken;
 
 use self::connection::Connection;
 use self::socket::Socket;
@@ -65,6 +67,8 @@ struct Server {
     sessions: Semaphore,
     cancellations: Arc<ConnectionManager>,
     cancel_keys: RandomPidSecretKeyGenerator,
+    /// Ends the sessions, which the runtime can't drop.
+    stopping: CancellationToken,
 }
 
 pub async fn serve(args: ServeArgs, cluster: Cluster, engine: Arc<Engine>) -> anyhow::Result<()> {
@@ -81,11 +85,13 @@ pub async fn serve(args: ServeArgs, cluster: Cluster, engine: Arc<Engine>) -> an
         .await
         .with_context(|| format!("can't listen at {}", args.listen))?;
     tracing::info!("listening at {}", listener.local_addr()?);
-    let (cancellations, cancel_keys) = Default::default();
+    let (cancellations, cancel_keys, stopping) = Default::default();
     let sessions = Semaphore::new(args.connections.into());
     let sockets =
         Arc::new(Semaphore::new(sessions.available_permits() + limits::SPARE_CONNECTIONS));
-    let server = Arc::new(Server { cluster, engine, tls, sessions, cancellations, cancel_keys });
+    let server =
+        Arc::new(Server { cluster, engine, tls, sessions, cancellations, cancel_keys, stopping });
+    let _stops_sessions = server.stopping.clone().drop_guard();
     loop {
         let (permit, server) = (sockets.clone().acquire_owned().await?, server.clone());
         match listener.accept().await {
@@ -149,12 +155,15 @@ impl Server {
             let id = cluster.cluster_id.unwrap_or_default();
             let status = ParameterStatus::new("quipu.cluster_id".into(), id);
             socket.feed(Backend::ParameterStatus(status)).await?;
-            tokio::select! {
-                biased;
-                served = Connection::new(&mut socket, session).serve(&cancel) => served,
-                // This ends a query whose client is gone.
-                () = closed => Ok(()),
-            }
+            on_own_thread(async {
+                tokio::select! {
+                    biased;
+                    () = self.stopping.cancelled() => Ok(()),
+                    served = Connection::new(&mut socket, session).serve(&cancel) => served,
+                    // This ends a query whose client is gone.
+                    () = closed => Ok(()),
+                }
+            })
         };
         if let Err(error) = served.await {
             let last = Backend::ErrorResponse(error.info("FATAL").into());
@@ -183,8 +192,13 @@ impl Server {
                 None => login.password(&settings.user, secret),
             };
         }
-        Session::new(self.engine.clone(), self.cluster.connect(login).await?, settings)
+        Ok(Session::new(self.engine.clone(), self.cluster.connect(login).await?, settings))
     }
+}
+
+/// Planning never yields, so a few statements on the runtime's workers would stall all sessions.
+fn on_own_thread<T>(session: impl Future<Output = T>) -> T {
+    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(session))
 }
 
 fn settings_of(parameters: &BTreeMap<String, String>) -> Result<Settings> {

@@ -16,7 +16,7 @@ use pgwire::api::stmt::StoredStatement;
 use pgwire::messages::extendedquery::Bind;
 use uuid::Uuid;
 
-use crate::dialect::{expression, string};
+use crate::dialect::{OIDS, expression, string};
 use crate::error::{Result, SqlState, not_supported};
 use crate::rows;
 
@@ -56,11 +56,11 @@ pub fn implied_types(plan: &LogicalPlan) -> BTreeMap<String, Type> {
     let mut types = BTreeMap::new();
     let mut visit = |expr: &Planned| {
         let (operand, pg_type) = match expr {
+            Planned::Cast(cast) if cast.field.name() == OIDS => {
+                (&*cast.expr, Some(Type::OID_ARRAY))
+            }
             Planned::Cast(cast) => (&*cast.expr, Some(rows::pg_type(&cast.field))),
             Planned::Placeholder(it) => (expr, it.field.as_ref().map(rows::pg_type)),
-            Planned::ScalarFunction(call) if call.name() == "array_has" => {
-                (call.args.first().unwrap_or(expr), Some(Type::TEXT_ARRAY))
-            }
             _ => (expr, None),
         };
         if let (Planned::Placeholder(placeholder), Some(pg_type)) = (operand, pg_type) {
@@ -90,15 +90,19 @@ fn binary(bytes: &[u8], pg_type: &Type) -> Result<Expr> {
     if let (&Type::JSON, json) | (&Type::JSONB, [1, json @ ..]) = (pg_type, bytes) {
         return text(json);
     }
+    let pg_type = if *pg_type == Type::OID_ARRAY { &Type::INT4_ARRAY } else { pg_type };
+    // The library returns an instant as UTC without a zone.
+    let zone =
+        if [Type::TIMESTAMPTZ, Type::TIMESTAMPTZ_ARRAY].contains(pg_type) { "Z" } else { "" };
     let bind = Bind::new(None, None, vec![1], vec![Some(bytes.to_vec().into())], Vec::new());
     let statement = StoredStatement::new(String::new(), (), vec![Some(pg_type.clone())]);
     match deserialize_parameters(&Portal::try_new(&bind, Arc::new(statement))?, &[None])? {
-        ParamValues::List(values) if values.len() == 1 => constant(&values[0].value),
+        ParamValues::List(values) if values.len() == 1 => constant(&values[0].value, zone),
         _ => Err(not_supported(format!("a binary parameter of type {pg_type}"))),
     }
 }
 
-fn constant(value: &ScalarValue) -> Result<Expr> {
+fn constant(value: &ScalarValue, zone: &str) -> Result<Expr> {
     Ok(match value {
         _ if value.is_null() => Expr::value(Value::Null),
         ScalarValue::Binary(Some(bytes)) => {
@@ -107,8 +111,11 @@ fn constant(value: &ScalarValue) -> Result<Expr> {
         ScalarValue::List(list) => {
             let values = list.value(0);
             let each = (0..values.len())
-                .map(|index| constant(&ScalarValue::try_from_array(&values, index)?));
+                .map(|index| constant(&ScalarValue::try_from_array(&values, index)?, zone));
             Expr::Array(Array { elem: each.collect::<Result<_>>()?, named: true })
+        }
+        ScalarValue::TimestampMicrosecond(_, None) => {
+            string(format!("{}{zone}", value.cast_to(&DataType::Utf8)?))
         }
         _ => string(value.cast_to(&DataType::Utf8)?.to_string()),
     })

@@ -29,7 +29,7 @@ pub use self::columns::OF_LOG;
 use self::pushdown::Pushdown;
 use self::scan::{Rows, Scan};
 pub use self::state::StateFunction;
-use crate::error::Result;
+use crate::error::{Result, SqlState};
 use crate::limits;
 
 /// The cluster as one statement sees it. All scans of a topic in it have the same ends.
@@ -39,8 +39,12 @@ pub struct Snapshot {
     pub warning: Arc<Warning>,
     pub time_zone: Arc<str>,
     pub pushes_down: bool,
-    pub topics: Mutex<BTreeMap<String, Arc<Topic>>>,
+    pub topics: Topics,
+    /// Those of the transaction, if its statements must all have the same ends.
+    pub earlier: Option<Arc<Topics>>,
 }
+
+pub type Topics = Mutex<BTreeMap<String, Arc<Topic>>>;
 
 #[derive(Debug)]
 pub struct Topic {
@@ -49,7 +53,7 @@ pub struct Topic {
     offsets: OnceCell<Vec<Range<u64>>>,
 }
 
-/// The first thing that a statement could not read.
+/// A statement's first warning.
 #[derive(Debug, Default)]
 pub struct Warning(Mutex<Option<String>>);
 
@@ -67,7 +71,14 @@ impl Snapshot {
             return Ok(topic.clone());
         }
         let description = self.client.admin().describe_topic(name).await?;
-        let topic = Arc::new(Topic { description, offsets: OnceCell::new() });
+        let id = description.topic_id.clone();
+        let mut topic = Arc::new(Topic { description, offsets: OnceCell::new() });
+        if let Some(earlier) = &self.earlier {
+            topic = earlier.lock().entry(name.into()).or_insert(topic).clone();
+        }
+        if topic.description.topic_id != id {
+            return Err(SqlState::CONFLICT.error(format!("the topic {name} was created again")));
+        }
         Ok(self.topics.lock().entry(name.into()).or_insert(topic).clone())
     }
 }
@@ -90,7 +101,10 @@ impl Topic {
 
 impl Warning {
     pub fn note(&self, topic: &str, partition: u32, offset: u64, why: impl std::fmt::Display) {
-        let text = || format!("the event at offset {offset} of {topic}/{partition}: {why}");
+        self.set(|| format!("the event at offset {offset} of {topic}/{partition}: {why}"));
+    }
+
+    pub fn set(&self, text: impl FnOnce() -> String) {
         self.0.lock().get_or_insert_with(text);
     }
 

@@ -18,8 +18,8 @@ use quipu_cel::Fold;
 use serde_json::Value;
 
 use super::{Rows, Scan, Snapshot, columns, reader};
-use crate::dialect::with_seconds;
 use crate::error::{Result, SqlState};
+use crate::functions::parsing::with_seconds;
 
 const COLUMNS: [&str; 5] = ["partition", "offset", "timestamp", "key", "data"];
 const BATCH_ROWS: usize = 1_024;
@@ -50,10 +50,11 @@ struct State {
 
 impl TableFunctionImpl for StateFunction {
     fn call_with_args(&self, args: TableFunctionArgs) -> PlanResult<Arc<dyn TableProvider>> {
-        let arguments = Vec::from_iter(args.exprs().iter().cloned().map(with_seconds));
-        let (topic, at_ms) = match &arguments[..] {
+        let (topic, at_ms) = match args.exprs() {
             [Expr::Literal(topic, _)] => (topic, i64::MAX),
             [Expr::Literal(topic, _), Expr::Literal(at, _)] if !at.data_type().is_numeric() => {
+                let text = at.try_as_str().flatten();
+                let at = text.map_or(at.clone(), |text| with_seconds(text).into());
                 match at.cast_to(&columns::timestamp_type(&self.0.time_zone))? {
                     ScalarValue::TimestampMicrosecond(Some(at), _) => (topic, at.div_euclid(1_000)),
                     _ => (topic, i64::MIN),

@@ -1,0 +1,98 @@
+//! PostgreSQL's arithmetic, where Arrow's differs.
+
+use datafusion::arrow::array::{ArrayRef, AsArray, Datum};
+use datafusion::arrow::compute::kernels::numeric;
+use datafusion::arrow::datatypes::{DataType, Float64Type, TimeUnit};
+use datafusion::arrow::error::ArrowError;
+use datafusion::common::{DFSchema, Result};
+use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
+use datafusion::logical_expr::type_coercion::binary::binary_numeric_coercion;
+use datafusion::logical_expr::{Expr, ExprSchemable, cast};
+use datafusion::sql::sqlparser::ast::BinaryOperator::{
+    ArrowAt, AtArrow, Divide, Minus, Modulo, Multiply, Plus, StringConcat,
+};
+
+use super::calls::as_text;
+use super::times::is_span;
+use crate::functions::arguments::{Refused, without};
+use crate::functions::{function, intervals};
+
+type Kernel = fn(&dyn Datum, &dyn Datum) -> Result<ArrayRef, ArrowError>;
+
+pub fn plan(expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+    if !matches!(
+        expr.op,
+        Plus | Minus | Multiply | Divide | Modulo | StringConcat | AtArrow | ArrowAt
+    ) {
+        return Ok(PlannerResult::Original(expr));
+    }
+    let (Ok(of_left), Ok(of_right)) = (expr.left.get_type(schema), expr.right.get_type(schema))
+    else {
+        return Ok(PlannerResult::Original(expr));
+    };
+    let RawBinaryExpr { op, mut left, mut right } = expr;
+    let timestamp = DataType::Timestamp(TimeUnit::Microsecond, None);
+    let planned = |expr| Ok(PlannerResult::Planned(expr));
+    match (&op, &of_left, &of_right) {
+        // Arrow would drop the hours.
+        (Plus | Minus, DataType::Date32, span) if is_span(span) => left = cast(left, timestamp),
+        (Plus, span, DataType::Date32) if is_span(span) => right = cast(right, timestamp),
+        (Multiply, span, factor) if is_span(span) && factor.is_numeric() => {
+            return planned(intervals::product(intervals::interval(left, span), right));
+        }
+        (Multiply, factor, span) if is_span(span) && factor.is_numeric() => {
+            return planned(intervals::product(intervals::interval(right, span), left));
+        }
+        (Divide, span, divisor) if is_span(span) && divisor.is_numeric() => {
+            return planned(intervals::quotient(intervals::interval(left, span), right));
+        }
+        (AtArrow | ArrowAt, DataType::List(_), DataType::List(_)) => {
+            let (part, of_part) =
+                if op == AtArrow { (&mut right, &of_right) } else { (&mut left, &of_left) };
+            let array = without(Refused::Null, std::mem::take(part), of_part);
+            *part = without(Refused::NullElement, array, of_part);
+        }
+        (StringConcat, DataType::Utf8, _) | (StringConcat, _, DataType::Utf8)
+            if !of_left.is_nested() && !of_right.is_nested() =>
+        {
+            (left, right) = (as_text(left, &of_left), as_text(right, &of_right));
+        }
+        _ => {
+            let common = binary_numeric_coercion(&of_left, &of_right);
+            let operation: Option<(_, Kernel)> = match (&op, &common) {
+                (Plus, Some(it)) if it.is_signed_integer() => Some(("add", numeric::add)),
+                (Minus, Some(it)) if it.is_signed_integer() => Some(("subtract", numeric::sub)),
+                (Multiply, Some(it)) if it.is_signed_integer() => Some(("multiply", numeric::mul)),
+                (Divide | Modulo, Some(it)) if it.is_floating() => {
+                    right = cast(not_zero(right), it.clone());
+                    None
+                }
+                _ => None,
+            };
+            if let (Some((name, kernel)), Some(common)) = (operation, common) {
+                return planned(checked(name, kernel, common, [left, right]));
+            }
+        }
+    }
+    Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }))
+}
+
+/// DataFusion's operators wrap around.
+fn checked(name: &str, kernel: Kernel, common: DataType, operands: [Expr; 2]) -> Expr {
+    let takes = [common.clone(), common.clone()];
+    let udf = function(name, &takes, common, move |arrays| Ok(kernel(&arrays[0], &arrays[1])?));
+    udf.call(operands.into())
+}
+
+fn not_zero(divisor: Expr) -> Expr {
+    if divisor.as_literal().is_some_and(|it| it.to_string().parse().is_ok_and(f64::is_normal)) {
+        return divisor;
+    }
+    let udf = function("divisor", &[DataType::Float64], DataType::Float64, |arrays| {
+        match arrays[0].as_primitive::<Float64Type>().iter().any(|it| it == Some(0.0)) {
+            true => Err(ArrowError::DivideByZero.into()),
+            false => Ok(arrays[0].clone()),
+        }
+    });
+    udf.call(vec![cast(divisor, DataType::Float64)])
+}

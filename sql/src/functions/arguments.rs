@@ -1,0 +1,73 @@
+//! Changes or refuses the arguments for which DataFusion's function would differ from PostgreSQL's.
+
+use datafusion::arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, Int64Array};
+use datafusion::arrow::datatypes::{DataType, Float64Type, Int64Type};
+use datafusion::common::not_impl_err;
+use datafusion::logical_expr::{Expr, ScalarUDF, Signature, Volatility, cast};
+
+use super::{Function, function};
+
+#[derive(Debug, Clone, Copy)]
+pub enum Refused {
+    Null,
+    NullElement,
+    EmptyArray,
+    NotFinite,
+    /// The functions of degrees lose their precision.
+    OverABillion,
+}
+
+/// Passes `argument` on, whose type is `of_type`, and fails at a value that is `refused`.
+pub fn without(refused: Refused, argument: Expr, of_type: &DataType) -> Expr {
+    let of_type = match refused {
+        Refused::NotFinite | Refused::OverABillion => DataType::Float64,
+        _ => of_type.clone(),
+    };
+    let name = format!("without_{refused:?}");
+    let udf = function(&name, std::slice::from_ref(&of_type), of_type.clone(), move |arrays| {
+        let array = &arrays[0];
+        let lists = || array.as_list_opt::<i32>().into_iter().flat_map(|it| it.iter().flatten());
+        let numbers = || array.as_primitive::<Float64Type>().iter().flatten();
+        let (is_found, what) = match refused {
+            Refused::Null => (array.logical_null_count() > 0, "NULL"),
+            Refused::NullElement => (lists().any(|it| has_null(&it)), "an array with NULL"),
+            Refused::EmptyArray => (lists().any(|it| it.is_empty()), "an empty array"),
+            Refused::NotFinite => (numbers().any(|it| !it.is_finite()), "NaN or infinity"),
+            Refused::OverABillion => (numbers().any(|it| it.abs() > 1e9), "over a billion degrees"),
+        };
+        if is_found { not_impl_err!("{what} as this argument") } else { Ok(array.clone()) }
+    });
+    udf.call(vec![cast(argument, of_type)])
+}
+
+pub fn at_least_zero(count: Expr) -> Expr {
+    let udf = function("at_least_zero", &[DataType::Int64], DataType::Int64, |arrays| {
+        let counts: Int64Array = arrays[0].as_primitive::<Int64Type>().unary(|it| it.max(0));
+        Ok(counts)
+    });
+    udf.call(vec![cast(count, DataType::Int64)])
+}
+
+pub fn round_half_even(number: Expr) -> Expr {
+    let udf = function("rint", &[DataType::Float64], DataType::Float64, |arrays| {
+        let rounded: Float64Array =
+            arrays[0].as_primitive::<Float64Type>().unary(f64::round_ties_even);
+        Ok(rounded)
+    });
+    udf.call(vec![cast(number, DataType::Float64)])
+}
+
+/// NULL for an array with a NULL, and else false: what `ANY` is if no element matches.
+pub fn any_of_none() -> ScalarUDF {
+    let signature = Signature::any(1, Volatility::Immutable);
+    Function::new("any_of_none", signature, DataType::Boolean, |arrays| {
+        let lists = arrays[0].as_list_opt::<i32>();
+        let each = (0..arrays[0].len()).map(|row| lists.is_some_and(|it| has_null(&it.value(row))));
+        Ok(BooleanArray::from_iter(each.map(|has_null| (!has_null).then_some(false))))
+    })
+    .into()
+}
+
+fn has_null(elements: &ArrayRef) -> bool {
+    elements.logical_null_count() > 0
+}
