@@ -105,7 +105,7 @@ suite_fuzz() {
 
 suite_sql() {
   env SEED="$SEED" QUIPU_BIN="$BIN" bash scripts/sql.sh
-  QUIPU_SQL=$PWD/target/sql/debug/quipu-sql scenes test_everything.py
+  QUIPU_SQL=$PWD/target/sql/debug/quipu-sql scenes test_{everything,sql}.py
 }
 
 suite_rustdoc() {

@@ -1,7 +1,7 @@
 """A client of Quipu, the event store. `quipu.aio` has the same for asyncio.
 
-`_calls`, `_group`, `_repository`, `_decision` and `_projection` hold the logic once, as generators
-that yield requests.
+`_calls`, `_sql`, `_group`, `_repository`, `_decision` and `_projection` hold the logic once, as
+generators that yield requests.
 `_session` adds retries and failover, and `_urllib3` and `_aiohttp` do the I/O.
 `aio` has the public classes, and `_blocking` is generated from it.
 `_handlers`, `_progress` and `_dead_letters` run `process` for both, on asyncio.

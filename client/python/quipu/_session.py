@@ -129,8 +129,12 @@ class Session:
         body: object = None,
         headers: Mapping[str, str] | None = None,
         wait: float = 0.0,
+        work: float = 0.0,
     ) -> Steps[Any]:
-        """Makes a call that is safe to repeat, and for which a node may wait `wait` seconds."""
+        """Makes a call that is safe to repeat, and for which a node may wait `wait` seconds.
+
+        An attempt may take `work` seconds more, which do not extend the time for retries.
+        """
         pairs = [(name, value) for name, value in (query or {}).items() if value is not None]
         target = f"{path}?{urlencode(pairs)}" if pairs else path
         text = json.dumps(
@@ -138,7 +142,7 @@ class Session:
         )
         content = None if body is None else text.encode()
         all_headers = {**self._headers, **(headers or {})}
-        seconds = min(ATTEMPT_SECONDS, self._timeout) + wait
+        seconds = min(ATTEMPT_SECONDS, self._timeout) + wait + work
         deadline = time.monotonic() + self._timeout + wait
         pauses, is_unknown = backoff(1.0), False
         while True:

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
 
-from . import _calls
+from . import _calls, _sql
 from ._aiohttp import Handler, Transport
 from ._calls import LONG_POLL_SECONDS, Key, ReadOptions, Topics
 from ._decision import Changes, decide_until_stored
@@ -47,6 +47,7 @@ class Client(Transport):
     state = _method(_calls.state)
     get = _method(_calls.get)
     trace = _method(_calls.trace)
+    sql = _method(_sql.sql)
 
     def read(self, topic: Topics, **options: Unpack[ReadOptions]) -> AsyncIterator[Event]:
         """Yields the events that match `where`, up to the end of one topic or several."""

@@ -26,6 +26,7 @@ import {
   listKeys,
   loadStored,
 } from "./keys.js";
+import { sql } from "./sql.js";
 import { createTopic, describeTopic, type Topic, type TopicOptions } from "./topic.js";
 import { type Call, type ClientOptions, LONG_POLL_MS, Transport } from "./transport.js";
 
@@ -294,6 +295,11 @@ export class Client<E = Untyped> {
   /** Returns an event's causes and effects, each event after its cause. */
   trace<Data>(id: string, options: SearchOptions = {}): Promise<Read<E, Data>[]> {
     return this.#search<Data>("/v1/trace", id, options);
+  }
+
+  /** Returns the rows of a query, in which `$1`, `$2`, … stand for the parameters. */
+  sql<Row = Record<string, unknown>>(statement: string, ...parameters: unknown[]): Promise<Row[]> {
+    return sql<Row>(this.#transport, statement, parameters);
   }
 
   #read<Data>(events: EventJson[]): Read<E, Data>[] {

@@ -29,6 +29,8 @@ export interface Call {
   headers?: Record<string, string>;
   /** How long the node may wait before it answers. */
   waitMs?: number;
+  /** How much longer an attempt may take. It does not extend the time for retries. */
+  workMs?: number;
   signal?: AbortSignal;
   parseJson?: (text: string) => unknown;
 }
@@ -148,7 +150,8 @@ export class Transport {
     const abort = () => ending.abort(new Error("no answer in time"));
     call.signal?.throwIfAborted();
     call.signal?.addEventListener("abort", abort);
-    const timer = setTimeout(abort, Math.min(ATTEMPT_MS, this.timeoutMs) + (call.waitMs ?? 0));
+    const moreMs = (call.waitMs ?? 0) + (call.workMs ?? 0);
+    const timer = setTimeout(abort, Math.min(ATTEMPT_MS, this.timeoutMs) + moreMs);
     let result;
     try {
       const init = { method, headers, body: call.body, signal: ending.signal };
