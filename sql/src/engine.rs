@@ -17,7 +17,7 @@ use crate::json::{Function, Operators};
 use crate::limits::QueryLimits;
 use crate::memory::QueryMemory;
 use crate::settings::Settings;
-use crate::{dialect, functions, windows};
+use crate::{dialect, functions, operators};
 
 /// The least memory for each thread of a query. With less, sorts fail where they could spill.
 const THREAD_MEMORY_MIB: usize = 64;
@@ -38,6 +38,7 @@ impl Engine {
             .set_str("datafusion.sql_parser.dialect", "postgresql")
             .set_bool("datafusion.sql_parser.map_string_types_to_utf8view", false)
             .set_bool("datafusion.sql_parser.support_varchar_with_length", false)
+            .set_bool("datafusion.sql_parser.enable_subquery_sort_elimination", false)
             // The check fails where only the logical plan can prove that a CASE is never NULL.
             .set_bool("datafusion.execution.skip_physical_aggregate_schema_check", true)
             .set_bool("datafusion.explain.physical_plan_only", true);
@@ -65,6 +66,10 @@ impl Engine {
         datafusion_pg_functions::register_all(&mut state);
         functions::register(&mut state)?;
         Ok(Self { limits, system_tables: SystemTables::new()?, state })
+    }
+
+    pub fn threads_per_query(&self) -> usize {
+        self.state.config().target_partitions()
     }
 
     /// The state for one statement.
@@ -99,7 +104,7 @@ impl Engine {
             .with_max_spill_merge_fan_in(run_count.max(2))
             .with_max_temp_directory_size(u64::from(self.limits.query_disk_mib) << 20);
         let task = TaskContext::from(state).with_runtime(runtime.build_arc()?);
-        let plan = windows::counted(state.create_physical_plan(plan).await?)?;
+        let plan = operators::limited(state.create_physical_plan(plan).await?)?;
         Ok(execute_stream(plan, Arc::new(task))?)
     }
 }

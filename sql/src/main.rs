@@ -3,7 +3,7 @@
 //! `server` (PostgreSQL's protocol) and `command` (`quipu sql`) each run statements in a `session`.
 //! There `dialect` rewrites a statement for DataFusion, `catalog` finds its tables, `engine` runs
 //! it with `functions` and `json`, `topic` reads the events, and `rows` and `spelling` format the
-//! result. `memory` and `windows` limit it.
+//! result. `memory` and `operators` limit it.
 
 mod catalog;
 mod command;
@@ -15,13 +15,13 @@ mod functions;
 mod json;
 mod limits;
 mod memory;
+mod operators;
 mod rows;
 mod server;
 mod session;
 mod settings;
 mod spelling;
 mod topic;
-mod windows;
 
 use std::io::ErrorKind;
 use std::path::PathBuf;

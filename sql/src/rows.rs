@@ -23,7 +23,7 @@ use crate::dialect;
 use crate::error::{Result, SqlState};
 use crate::functions::intervals;
 use crate::json::JSON;
-use crate::spelling::spelled;
+use crate::spelling::{binary, spelled};
 
 const CAST: CastOptions<'_> = CastOptions { safe: false, format_options: FormatOptions::new() };
 
@@ -84,10 +84,14 @@ pub fn encode(batch: &RecordBatch, fields: &Arc<Vec<FieldInfo>>) -> Result<Vec<D
     for ((array, info), field) in
         batch.columns().iter().zip(fields.iter()).zip(batch.schema_ref().fields())
     {
-        let text = if info.format() == FieldFormat::Text { spelled(array)? } else { None };
-        let (array, pg_type) = match text {
-            Some(text) => (Arc::new(text) as ArrayRef, Type::TEXT),
-            None => (array.clone(), info.datatype().clone()),
+        let (array, pg_type) = match info.format() {
+            FieldFormat::Text if let Some(it) = spelled(array)? => {
+                (Arc::new(it) as ArrayRef, Type::TEXT)
+            }
+            FieldFormat::Binary if let Some(it) = binary(array)? => {
+                (Arc::new(it) as _, Type::BYTEA)
+            }
+            _ => (array.clone(), info.datatype().clone()),
         };
         columns.push((
             field.as_ref().clone().with_data_type(array.data_type().clone()),

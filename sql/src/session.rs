@@ -8,6 +8,7 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::sql::sqlparser::ast::{ContextModifier, Expr, ObjectType, Reset, Set, Statement};
 use datafusion::sql::sqlparser::ast::{TransactionIsolationLevel as Level, TransactionMode};
 use quipu_client::Client;
+use tokio::runtime::Handle;
 
 use crate::catalog::Catalog;
 use crate::engine::Engine;
@@ -27,6 +28,8 @@ pub struct Session {
     pub cursors: Vec<String>,
     /// Those of the login, for `RESET`.
     initial: Settings,
+    /// Keeps the time of statements, also while they occupy all of the session's own threads.
+    timers: Handle,
 }
 
 pub struct Transaction {
@@ -53,8 +56,8 @@ impl Session {
                 of_filters.note(&left_out.topic, left_out.partition, *offset, why);
             }
         });
-        let initial = settings.clone();
-        Self { engine, client, settings, warning, transaction: None, cursors: Vec::new(), initial }
+        let (initial, cursors, timers) = (settings.clone(), Vec::new(), Handle::current());
+        Self { engine, client, settings, warning, transaction: None, cursors, initial, timers }
     }
 
     pub fn snapshot(&self) -> Snapshot {
@@ -74,8 +77,10 @@ impl Session {
         let most = self.engine.limits.query_seconds.map(|it| Duration::from_secs(it.into()));
         let limits = most.into_iter().chain(self.settings.statement_timeout());
         let limit = limits.filter(|limit| !limit.is_zero()).min().unwrap_or(Duration::MAX);
+        let _entered = self.timers.enter();
+        let used_up = tokio::time::sleep(limit);
         async move {
-            tokio::time::sleep(limit).await;
+            used_up.await;
             SqlState::CANCELED
                 .error(format!("canceling statement due to statement timeout of {limit:?}"))
         }

@@ -1,6 +1,6 @@
 //! Values as PostgreSQL writes them, for the types that `arrow-pg` writes differently.
 
-use datafusion::arrow::array::{ArrayRef, AsArray, StringArray};
+use datafusion::arrow::array::{ArrayRef, AsArray, BinaryArray, StringArray};
 use datafusion::arrow::compute::{CastOptions, cast_with_options};
 use datafusion::arrow::datatypes::{DataType, Float32Type, Float64Type, IntervalMonthDayNano};
 use datafusion::arrow::util::display::FormatOptions;
@@ -46,6 +46,27 @@ pub fn spelled(array: &ArrayRef) -> Result<Option<StringArray>> {
         DataType::Decimal128(..) => of_arrow(str::to_owned)?,
         _ => return Ok(None),
     }))
+}
+
+/// The binary form of `numeric`, for which `arrow-pg` takes only 28 digits. `None` for other types.
+pub fn binary(array: &ArrayRef) -> Result<Option<BinaryArray>> {
+    if !matches!(array.data_type(), DataType::Decimal128(..)) {
+        return Ok(None);
+    }
+    Ok(spelled(array)?.map(|texts| texts.iter().map(|it| it.map(numeric)).collect()))
+}
+
+/// Words of 16 bits: the count of digits, the first one's power, the sign, the decimal places, and
+/// then the digits, whose base is 10,000.
+fn numeric(text: &str) -> Vec<u8> {
+    let (sign, text) = text.strip_prefix('-').map_or((0, text), |rest| (0x4000, rest));
+    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
+    let (before, after) = (whole.len().next_multiple_of(4), fraction.len().next_multiple_of(4));
+    let padded = format!("{whole:0>before$}{fraction:0<after$}");
+    let digit = |chars: &[u8]| chars.iter().fold(0, |sum, it| sum * 10 + usize::from(it - b'0'));
+    let header = [padded.len() / 4, before / 4 - 1, sign, fraction.len()];
+    let words = header.into_iter().chain(padded.as_bytes().chunks(4).map(digit));
+    words.flat_map(|it| u16::try_from(it).expect("a number has 38 digits").to_be_bytes()).collect()
 }
 
 /// `text` ends with a fraction.
@@ -107,6 +128,11 @@ mod tests {
     fn large_and_small_doubles_have_an_exponent() {
         let spelled = [1e14, 1e15, 1e-4, -1.5e-5, f64::NEG_INFINITY].map(|it| float(it, 15));
         assert_eq!(spelled, ["100000000000000", "1e+15", "0.0001", "-1.5e-05", "-Infinity"]);
+    }
+
+    #[test]
+    fn a_numeric_has_groups_of_four_digits_from_its_point() {
+        assert_eq!(numeric("-10002.03"), [0, 3, 0, 1, 0x40, 0, 0, 2, 0, 1, 0, 2, 1, 44]);
     }
 
     #[test]

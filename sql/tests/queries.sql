@@ -90,3 +90,23 @@ SELECT count(nullif(-delay, 0)), count(*) FILTER (WHERE -delay IN (0, 1, 2, 3, 4
 SELECT count(DISTINCT delay * (flight % 3 - 1)) FROM departures;
 SELECT count(*) FROM (SELECT delay * (flight % 3 - 1) FROM departures GROUP BY 1) g;
 SELECT key FROM airports WHERE key || '_' LIKE '%K/_' ESCAPE '/';
+SELECT count(*) FROM flights WHERE key = ANY(SELECT key FROM flights WHERE partition = 1);
+SELECT count(*) FROM flights WHERE timestamp >= ALL(SELECT timestamp FROM flights WHERE partition = 1);
+SELECT count(*) FROM flights WHERE timestamp < ANY(SELECT timestamp FROM airports);
+SELECT 1 / 30000::numeric * 1000, round(1005::numeric / 1000, 2), 1e18::numeric * 2.5::numeric;
+SELECT partition, round(count(*) / sum(count(*)) OVER (), 6), sum("offset") / 7, sum(partition) / 7,
+  sum(CASE WHEN key > 'N5' THEN partition ELSE 1 END) / 7, sum("offset")::bigint / 7 FROM flights GROUP BY 1 ORDER BY 1;
+SELECT round(100.0 * 1 / 8), round(5 / 2.0), round(5.0 / count(*)), round(5::float / 2), -2 ^ 2 FROM airports;
+SELECT id FROM (SELECT * FROM flights ORDER BY id DESC) sorted WHERE key > 'N5' LIMIT 5;
+WITH sorted AS (SELECT id, key FROM flights WHERE key > 'N9' ORDER BY id) SELECT lower(id) FROM sorted;
+SELECT partition, md5(string_agg(id, ',' ORDER BY id)) FROM (SELECT * FROM flights ORDER BY key) sorted GROUP BY 1 ORDER BY 1;
+SELECT count(*) OVER () FROM (SELECT * FROM airports ORDER BY key) sorted;
+SELECT id FROM (SELECT * FROM (SELECT * FROM flights ORDER BY id) a WHERE data->>'origin' = 'JFK') b;
+SELECT generate_series(1, 3), current_schema;
+SELECT key, generate_series(1, 2) * 2 AS n FROM airports ORDER BY 1, 2;
+SELECT regexp_replace(key, '(.)K', '$ \& \1 \\1 \x'), regexp_replace('a ab', '\ya\y', '$x'), E'a\nb' ~ 'a.b',
+  key ~* '\mj', regexp_count(key, '\y.') FROM airports ORDER BY key;
+SELECT array_length('{}'::int[], 1), '2020-01-01 00:00:00.6'::timestamp(0), '2020-01-01 00:00:00.0006'::timestamptz(3);
+SELECT lag(partition, 1, 0.5) OVER (ORDER BY key) FROM airports ORDER BY key;
+SELECT greatest(timestamp, date '2014-01-01') FROM airports UNION SELECT date '2015-01-01' ORDER BY 1;
+SELECT every(flight > 0), round(variance(delay)::numeric, 3), to_char(max(timestamp), 'FMDay FMDD FMMonth yyyy-mm-dd Q') FROM departures;

@@ -19,6 +19,8 @@ from servers import ENDLESS, connect, port_of, rows, server
 WIDE = "(SELECT lpad(n::text, 100) AS t FROM generate_series(1, 500000) AS s(n))"
 SORTED = f"SELECT t FROM {WIDE} ORDER BY t DESC"
 
+ALL_PAIRS = f"SELECT count(*) FROM {WIDE} a, {WIDE} b WHERE a.t || b.t = 'never'"
+
 
 def test_a_killed_leader_and_later_appends_change_no_result(cluster, sql):
     topic, count = cluster.topic(1, keys=""), 4_000
@@ -129,6 +131,9 @@ def test_views_are_shared_replaced_and_dropped(cluster, sql):
         ("SELECT 1 FROM flights WHERE NOT (key IN (SELECT NULL) AND id > '')", "0A000"),
         ("SELECT 1 FROM flights f WHERE EXISTS (SELECT count(*) WHERE f.key = '')", "0A000"),
         ("SELECT key FROM flights EXCEPT ALL SELECT key FROM airports", "0A000"),
+        ("SELECT array_agg(key) FROM (SELECT key FROM flights ORDER BY id) f", "0A000"),
+        ("SELECT row_number() OVER () FROM (SELECT key FROM flights ORDER BY id) f", "0A000"),
+        ("SELECT 'abc'::char(2)", "0A000"),
         ("SELECT 'a' SIMILAR TO '%'", "0A000"),
         ("SELECT true IS DISTINCT FROM true AND false", "0A000"),
         ("SELECT 1 FROM flights TABLESAMPLE BERNOULLI (0)", "0A000"),
@@ -143,6 +148,7 @@ def test_views_are_shared_replaced_and_dropped(cluster, sql):
         ("SELECT delay / 0 FROM departures", "22012"),
         ("SELECT " + "(" * 5_000, "42601"),
         (f"SET statement_timeout = '200ms'; {ENDLESS}", "57014"),
+        (f"SET statement_timeout = '2s'; {ALL_PAIRS}", "57014"),
     ],
     ids=lambda text: text[:30],
 )
@@ -235,8 +241,9 @@ def test_a_user_reads_only_what_her_rules_allow(tmp_path):
                 connect(port, **login)
 
 
-def test_statements_that_never_yield_do_not_stall_other_sessions(cluster):
-    query = b"SELECT levenshtein(repeat('a', 900000), repeat('b', 900000))"
+@pytest.mark.parametrize("rest", [b"'b')", b"key) FROM airports, generate_series(1, 4)"], ids=["planning", "running"])
+def test_statements_that_never_yield_do_not_stall_other_sessions(cluster, rest):
+    query = b"SELECT levenshtein(repeat('a', 900000), repeat('b', 900000) || " + rest
     with server(cluster) as (port, process), ExitStack() as sessions:
 
         def running_threads():

@@ -3,6 +3,7 @@
 use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, Result, not_impl_err};
+use datafusion::functions::expr_fn::nullif;
 use datafusion::functions_nested::expr_fn::{array_compact, array_remove_all, array_replace_all};
 use datafusion::logical_expr::expr::{AggregateFunction, Cast, ScalarFunction, WindowFunction};
 use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit};
@@ -11,7 +12,7 @@ use super::constants::{self, text};
 use super::time_zone::zone_of;
 use super::times::is_span;
 use crate::functions::arguments::{Refused, at_least_zero, round_half_even, without};
-use crate::functions::{intervals, parsing, texts};
+use crate::functions::{intervals, parsing, regexes, texts};
 
 /// DataFusion's sum of `bigint` wraps around. The cast of the exact sum to `bigint` fails instead.
 const EXACT_SUMMAND: DataType = DataType::Decimal128(20, 0);
@@ -25,6 +26,7 @@ pub fn function(mut call: ScalarFunction, schema: &DFSchema) -> Result<Expr> {
     let mut take = |at: usize| std::mem::take(&mut args[at]);
     match (call.func.name(), &types[..]) {
         ("array_dims", _) => return not_impl_err!("array_dims; use array_length"),
+        ("array_length", [_, _]) => return Ok(nullif(Expr::ScalarFunction(call), lit(0_u64))),
         ("array_ndims", [array]) => args[0] = without(Refused::EmptyArray, take(0), array),
         ("array_remove", [_, element]) => {
             return Ok(match (take(0), take(1)) {
@@ -61,6 +63,10 @@ pub fn function(mut call: ScalarFunction, schema: &DFSchema) -> Result<Expr> {
             (args[0], args[1]) = (take(0) + lit(0.0), take(1) + lit(0.0));
         }
         ("overlay", [DataType::Binary, ..]) => return not_impl_err!("overlay of bytea"),
+        ("regexp_replace", [_, _, _, ..]) => {
+            (args[1], args[2]) = (regexes::pattern(take(1)), regexes::replacement(take(2)));
+        }
+        (name, [_, _, ..]) if name.starts_with("regexp_") => args[1] = regexes::pattern(take(1)),
         ("to_char", [span, _]) if is_span(span) => {
             let Some(pattern) = text(&args[1]) else {
                 return not_impl_err!("to_char without a constant pattern");
@@ -93,11 +99,58 @@ pub fn aggregate(mut call: AggregateFunction, schema: &DFSchema) -> Expr {
 
 pub fn window(mut call: Box<WindowFunction>, schema: &DFSchema) -> Expr {
     let args = &mut call.params.args;
-    if call.fun.name() != "sum" || types_of(args, schema).as_deref() != Some(&[DataType::Int64]) {
-        return Expr::WindowFunction(call);
+    match (call.fun.name(), types_of(args, schema).as_deref()) {
+        ("sum", Some([DataType::Int64])) => {
+            args[0] = cast(std::mem::take(&mut args[0]), EXACT_SUMMAND);
+            return cast(Expr::WindowFunction(call), DataType::Int64);
+        }
+        // DataFusion would cast the default to the value's type.
+        ("lag" | "lead", Some([value, _, default])) if default.is_numeric() => {
+            let common = constants::common_type([value.clone(), default.clone()]);
+            if let Some(common) = common.filter(|it| value.is_integer() && !it.is_integer()) {
+                args[0] = cast(std::mem::take(&mut args[0]), common);
+            }
+        }
+        _ => {}
     }
-    args[0] = cast(std::mem::take(&mut args[0]), EXACT_SUMMAND);
-    cast(Expr::WindowFunction(call), DataType::Int64)
+    Expr::WindowFunction(call)
+}
+
+/// Whether `number` is made of a sum of `bigint`, which is a `numeric` in PostgreSQL.
+pub fn has_sum_of_bigint(number: &Expr, schema: &DFSchema) -> bool {
+    let of_bigint = |args: &[Expr]| {
+        matches!(args, [Expr::Cast(it)]
+            if *it.field.data_type() == EXACT_SUMMAND && is_bigint(&it.expr, schema))
+    };
+    match number {
+        // A user's cast to `bigint` has another one within.
+        Expr::Cast(it) => match &*it.expr {
+            Expr::AggregateFunction(call) => of_bigint(&call.params.args),
+            Expr::WindowFunction(call) => of_bigint(&call.params.args),
+            _ => false,
+        },
+        Expr::ScalarFunction(call) => call.args.iter().any(|it| has_sum_of_bigint(it, schema)),
+        _ => false,
+    }
+}
+
+/// A whole constant is an `integer` in PostgreSQL, and here a `bigint`.
+fn is_bigint(number: &Expr, schema: &DFSchema) -> bool {
+    match number {
+        Expr::Literal(..) => false,
+        Expr::ScalarFunction(call) => call.args.iter().any(|it| is_bigint(it, schema)),
+        Expr::BinaryExpr(it) => is_bigint(&it.left, schema) || is_bigint(&it.right, schema),
+        Expr::Case(case) => {
+            let branches = case.when_then_expr.iter().map(|(_, then)| then).chain(&case.else_expr);
+            // `constants` has cast the narrower branches.
+            let is_widened = |branch: &Expr| {
+                matches!(branch, Expr::Cast(it)
+                    if it.expr.get_type(schema).is_ok_and(|from| from.is_integer()))
+            };
+            branches.into_iter().any(|it| !is_widened(it) && is_bigint(it, schema))
+        }
+        _ => number.get_type(schema).is_ok_and(|it| it == DataType::Int64),
+    }
 }
 
 pub fn conversion(mut it: Cast, schema: &DFSchema) -> Result<Expr> {

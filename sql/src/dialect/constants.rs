@@ -53,9 +53,22 @@ pub fn of_expression(mut expr: Expr, schema: &DFSchema) -> Result<Expr> {
     match &mut expr {
         Expr::Case(case) => of_case(case, schema)?,
         Expr::Between(it) => drop(unify([&mut *it.expr, &mut it.low, &mut it.high], schema)?),
-        Expr::InList(it) => drop(unify(it.list.iter_mut().chain([&mut *it.expr]), schema)?),
+        Expr::InList(it) => {
+            let common = unify(it.list.iter_mut().chain([&mut *it.expr]), schema)?;
+            // A list tells -0 from 0, which is what adding 0 makes of it.
+            if common == Some(DataType::Float64) {
+                for operand in it.list.iter_mut().chain([&mut *it.expr]) {
+                    *operand = std::mem::take(operand) + lit(0.0);
+                }
+            }
+        }
         Expr::ScalarFunction(call) if OF_ONE_TYPE.contains(&call.name()) => {
-            unify(&mut call.args, schema)?;
+            if let Some(instant @ DataType::Timestamp(_, Some(_))) = unify(&mut call.args, schema)?
+            {
+                for argument in &mut call.args {
+                    *argument = std::mem::take(argument).cast_to(&instant, schema)?;
+                }
+            }
         }
         Expr::ScalarFunction(call) => of_call(call, schema)?,
         _ => {}
@@ -75,7 +88,11 @@ pub fn text(expr: &Expr) -> Option<&str> {
 pub fn common_type(types: impl IntoIterator<Item = DataType>) -> Option<DataType> {
     let mut types = types.into_iter().filter(|it| !it.is_null());
     let first = types.next()?;
-    types.try_fold(first, |common, next| type_union_coercion(&common, &next))
+    types.try_fold(first, |common, next| match (&common, &next) {
+        (instant @ DataType::Timestamp(_, Some(_)), DataType::Date32)
+        | (DataType::Date32, instant @ DataType::Timestamp(_, Some(_))) => Some(instant.clone()),
+        _ => type_union_coercion(&common, &next),
+    })
 }
 
 /// Casts an untyped operand to the type `wanted`, without that type's limits of digits.

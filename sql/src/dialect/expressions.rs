@@ -4,22 +4,35 @@ use datafusion::sql::sqlparser::ast::{
     Array, BinaryOperator, DataType, Expr, Function, FunctionArg,
 };
 use datafusion::sql::sqlparser::ast::{
-    FunctionArgExpr, FunctionArguments, Interval, TableFactor, Value,
+    FunctionArgExpr, FunctionArguments, Ident, Interval, ObjectName, SelectItem, TableFactor,
+    UnaryOperator, Value,
 };
 
 use super::names::unqualified;
-use super::{expression, string};
+use super::{expression, string, unions};
 use crate::error::{Result, SqlState, not_supported};
 use crate::functions::parsing::{array_elements, with_units};
 use crate::settings::Settings;
 
 /// The patterns of `to_char`, each before those that begin it, with those of `strftime`.
-const TIME_PATTERNS: [(&str, &str); 17] = [
+const TIME_PATTERNS: [(&str, &str); 29] = [
     ("YYYY", "%Y"),
     ("YY", "%y"),
     ("IYYY", "%G"),
     ("IW", "%V"),
     ("MM", "%m"),
+    ("FMMonth", "%B"),
+    ("FMMM", "%-m"),
+    ("FMDay", "%A"),
+    ("FMDD", "%-d"),
+    ("Q", "%q"),
+    ("yyyy", "%Y"),
+    ("mm", "%m"),
+    ("dd", "%d"),
+    ("hh24", "%H"),
+    ("mi", "%M"),
+    ("ss", "%S"),
+    ("US", "%6f"),
     ("Mon", "%b"),
     ("DDD", "%j"),
     ("DD", "%d"),
@@ -41,14 +54,62 @@ pub fn rewrite(expr: &mut Expr, settings: &Settings) -> Result<Option<Expr>> {
             if call.name.0.len() == 2 && call.name.0[0].to_string() == "pg_catalog" {
                 call.name.0.remove(0);
             }
+            match &*unqualified(&call.name) {
+                "every" => call.name = ObjectName::from(Ident::new("bool_and")),
+                "variance" => call.name = ObjectName::from(Ident::new("var_samp")),
+                _ => {}
+            }
             function(call, settings)
+        }
+        Expr::Identifier(name) if is_current_schema(name) => {
+            Ok(Some(string(crate::catalog::SCHEMA)))
+        }
+        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. }
+            if let Expr::Subquery(query) = &**right =>
+        {
+            Ok(Some(Expr::InSubquery {
+                expr: left.clone(),
+                subquery: query.clone(),
+                negated: false,
+            }))
+        }
+        // DataFusion would take a column of the outer query for one of the same name within.
+        Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
+            if let Expr::Subquery(query) = &**right =>
+        {
+            let mut query = query.clone();
+            unions::wrap(&mut query, "compared\0set")?;
+            **right = Expr::Subquery(query);
+            Ok(None)
+        }
+        // The parser gives `^` precedence over the sign.
+        Expr::UnaryOp { op: UnaryOperator::Minus, expr: power }
+            if matches!(**power, Expr::BinaryOp { op: BinaryOperator::PGExp, .. }) =>
+        {
+            let mut base = &mut **power;
+            while let Expr::BinaryOp { op: BinaryOperator::PGExp, left, .. } = base {
+                base = left;
+            }
+            *base = expression("-$1", std::slice::from_ref(base))?;
+            Ok(Some(*power.clone()))
+        }
+        // Arrow would cut off the fraction.
+        Expr::Cast {
+            expr, data_type: DataType::Timestamp(Some(digits @ (0 | 3)), zone), ..
+        } => {
+            let (unit, half) =
+                if *digits == 0 { ("second", 500_000) } else { ("millisecond", 500) };
+            let to = DataType::Timestamp(None, *zone);
+            let template =
+                format!("date_trunc('{unit}', $1::{to} + interval '{half} microseconds')");
+            expression(&template, std::slice::from_ref(expr)).map(Some)
         }
         Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. }
             if let list @ Some(_) = elements(right)? =>
         {
             in_list(left, list, false)
         }
-        Expr::AnyOp { right, .. } if !matches!(**right, Expr::Subquery(_)) => {
+        Expr::AnyOp { right, .. } => {
             let array = *right.clone();
             expression("$1 OR any_of_none($2)", &[expr.clone(), array]).map(Some)
         }
@@ -112,6 +173,26 @@ pub fn rewrite(expr: &mut Expr, settings: &Settings) -> Result<Option<Expr>> {
         }
         _ => Ok(None),
     }
+}
+
+fn is_current_schema(name: &Ident) -> bool {
+    name.quote_style.is_none() && name.value.eq_ignore_ascii_case("current_schema")
+}
+
+/// A series among a query's columns makes rows, where DataFusion makes an array.
+pub fn unnest_series(item: &mut SelectItem) -> Result<()> {
+    fn unnest(expr: &mut Expr) -> Result<()> {
+        match expr {
+            Expr::Function(call) if unqualified(&call.name) == "generate_series" => {
+                *expr = expression("unnest($1)", std::slice::from_ref(expr))?;
+                Ok(())
+            }
+            Expr::BinaryOp { left, right, .. } => unnest(left).and_then(|()| unnest(right)),
+            Expr::Cast { expr, .. } | Expr::Nested(expr) => unnest(expr),
+            _ => Ok(()),
+        }
+    }
+    if let SelectItem::ExprWithAlias { expr, .. } = item { unnest(expr) } else { Ok(()) }
 }
 
 /// A series of times takes quoted constants, and makes instants of dates.

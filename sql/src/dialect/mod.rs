@@ -179,7 +179,8 @@ impl VisitorMut for Rewriter<'_> {
 
     fn pre_visit_select(&mut self, select: &mut Select) -> ControlFlow<SqlError> {
         names::name_columns(&mut select.projection);
-        ControlFlow::Continue(())
+        let unnested = select.projection.iter_mut().try_for_each(expressions::unnest_series);
+        unnested.map_or_else(ControlFlow::Break, ControlFlow::Continue)
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlError> {

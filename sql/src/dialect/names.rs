@@ -20,8 +20,10 @@ pub fn name_columns(items: &mut [SelectItem]) {
         let (expr, mut name, is_column) = match &*item {
             SelectItem::ExprWithAlias { expr, alias } => (expr, folded(alias), false),
             SelectItem::UnnamedExpr(expr) => {
-                let is_column = matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_));
-                (expr, name_of(expr).unwrap_or("?column?".into()), is_column)
+                let name = name_of(expr).unwrap_or("?column?".into());
+                let is_column = matches!(expr, Expr::Identifier(_) | Expr::CompoundIdentifier(_))
+                    && name != "current_schema";
+                (expr, name, is_column)
             }
             _ => continue,
         };
@@ -73,7 +75,7 @@ fn name_of(expr: &Expr) -> Option<String> {
                 "int" | "integer" => "int4".into(),
                 "bigint" => "int8".into(),
                 "float" | "double precision" => "float8".into(),
-                other => other.into(),
+                other => other.split('(').next().unwrap_or(other).into(),
             })
         }
         Expr::AtTimeZone { .. } => "timezone".into(),

@@ -11,15 +11,24 @@ use datafusion::logical_expr::{Expr, ExprSchemable, cast};
 use datafusion::sql::sqlparser::ast::BinaryOperator::{
     ArrowAt, AtArrow, Divide, Minus, Modulo, Multiply, Plus, StringConcat,
 };
+use datafusion::sql::sqlparser::ast::BinaryOperator::{
+    PGRegexIMatch, PGRegexMatch, PGRegexNotIMatch, PGRegexNotMatch,
+};
 
-use super::calls::as_text;
+use super::calls::{as_text, has_sum_of_bigint};
 use super::times::is_span;
 use crate::functions::arguments::{Refused, without};
-use crate::functions::{function, intervals};
+use crate::functions::{function, intervals, regexes};
+
+/// The most digits after the point of a product or quotient of type `numeric`.
+const SCALE_MAX: i8 = 16;
 
 type Kernel = fn(&dyn Datum, &dyn Datum) -> Result<ArrayRef, ArrowError>;
 
-pub fn plan(expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+pub fn plan(mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawBinaryExpr>> {
+    if matches!(expr.op, PGRegexMatch | PGRegexIMatch | PGRegexNotMatch | PGRegexNotIMatch) {
+        expr.right = regexes::pattern(expr.right);
+    }
     if !matches!(
         expr.op,
         Plus | Minus | Multiply | Divide | Modulo | StringConcat | AtArrow | ArrowAt
@@ -46,6 +55,26 @@ pub fn plan(expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawB
         (Divide, span, divisor) if is_span(span) && divisor.is_numeric() => {
             return planned(intervals::quotient(intervals::interval(left, span), right));
         }
+        (Multiply | Divide, ..)
+            if let (Some(scale_left), Some(scale_right)) = (scale(&of_left), scale(&of_right))
+                && (of_left.is_decimal()
+                    || of_right.is_decimal()
+                    || op == Divide
+                        && [&left, &right].iter().any(|it| has_sum_of_bigint(it, schema))) =>
+        {
+            // Arrow gives a quotient four more digits than its dividend, and a product all digits.
+            let wide = |operand, scale| cast(operand, DataType::Decimal256(76, scale));
+            let (result, scale) = match op {
+                Divide => {
+                    (wide(left, scale_left.max(SCALE_MAX)) / wide(right, scale_right), SCALE_MAX)
+                }
+                _ => (
+                    wide(left, scale_left) * wide(right, scale_right),
+                    SCALE_MAX.min(scale_left + scale_right),
+                ),
+            };
+            return planned(cast(result, DataType::Decimal128(38, scale)));
+        }
         (AtArrow | ArrowAt, DataType::List(_), DataType::List(_)) => {
             let (part, of_part) =
                 if op == AtArrow { (&mut right, &of_right) } else { (&mut left, &of_left) };
@@ -64,7 +93,10 @@ pub fn plan(expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawB
                 (Minus, Some(it)) if it.is_signed_integer() => Some(("subtract", numeric::sub)),
                 (Multiply, Some(it)) if it.is_signed_integer() => Some(("multiply", numeric::mul)),
                 (Divide | Modulo, Some(it)) if it.is_floating() => {
-                    right = cast(not_zero(right), it.clone());
+                    right = not_zero(right);
+                    if *it != DataType::Float64 {
+                        right = cast(right, it.clone());
+                    }
                     None
                 }
                 _ => None,
@@ -75,6 +107,14 @@ pub fn plan(expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<RawB
         }
     }
     Ok(PlannerResult::Original(RawBinaryExpr { op, left, right }))
+}
+
+/// The digits after the point of an exact number.
+fn scale(number: &DataType) -> Option<i8> {
+    match number {
+        DataType::Decimal128(_, scale) => Some(*scale),
+        _ => number.is_integer().then_some(0),
+    }
 }
 
 /// DataFusion's operators wrap around.
@@ -94,5 +134,5 @@ fn not_zero(divisor: Expr) -> Expr {
             false => Ok(arrays[0].clone()),
         }
     });
-    udf.call(vec![cast(divisor, DataType::Float64)])
+    udf.call(vec![divisor])
 }

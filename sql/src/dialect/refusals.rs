@@ -4,10 +4,12 @@ use std::ops::ControlFlow;
 
 use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion};
 use datafusion::common::{Result as PlanResult, not_impl_err};
+use datafusion::logical_expr::WindowFunctionDefinition;
 use datafusion::logical_expr::utils::split_conjunction;
 use datafusion::logical_expr::{BinaryExpr, Expr as Planned, LogicalPlan, Operator, Subquery};
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, Expr, JoinConstraint, JoinOperator, Query, Select, SetExpr, SetOperator,
+    BinaryOperator, DataType, Expr, JoinConstraint, JoinOperator, Query, Select, SetExpr,
+    SetOperator,
 };
 use datafusion::sql::sqlparser::ast::{
     SetQuantifier, Statement, TableFactor, TableWithJoins, Visit, Visitor,
@@ -28,6 +30,7 @@ pub fn check_syntax(statement: &Statement) -> Result<()> {
 /// A subquery becomes a join, which in most places can't tell NULL from false.
 pub fn check_subqueries(plan: &LogicalPlan) -> Result<()> {
     plan.apply_with_subqueries(|node| {
+        check_order(node)?;
         let LogicalPlan::Filter(filter) = node else {
             return node.apply_expressions(|it| check(it, false));
         };
@@ -41,6 +44,41 @@ pub fn check_subqueries(plan: &LogicalPlan) -> Result<()> {
         Ok(TreeNodeRecursion::Continue)
     })?;
     Ok(())
+}
+
+/// Aggregates and windows don't get their rows in the order of a subquery without `LIMIT`.
+fn check_order(node: &LogicalPlan) -> PlanResult<()> {
+    let (calls, mut input) = match node {
+        LogicalPlan::Aggregate(it) => (&it.aggr_expr, &it.input),
+        LogicalPlan::Window(it) => (&it.window_expr, &it.input),
+        _ => return Ok(()),
+    };
+    let takes_order = |call: &Planned| match call.clone().unalias() {
+        Planned::AggregateFunction(it) => {
+            it.params.order_by.is_empty() && !it.params.distinct && it.func.name().ends_with("_agg")
+        }
+        Planned::WindowFunction(it) => {
+            let frame = &it.params.window_frame;
+            let is_whole = matches!(it.fun, WindowFunctionDefinition::AggregateUDF(_))
+                && frame.start_bound.is_unbounded()
+                && frame.end_bound.is_unbounded();
+            it.params.order_by.is_empty() && !is_whole
+        }
+        _ => false,
+    };
+    loop {
+        input = match &**input {
+            LogicalPlan::Filter(it) => &it.input,
+            LogicalPlan::Projection(it) => &it.input,
+            LogicalPlan::SubqueryAlias(it) => &it.input,
+            LogicalPlan::Sort(_) if calls.iter().any(takes_order) => {
+                return not_impl_err!(
+                    "a subquery's order for an aggregate or a window; give that its own ORDER BY"
+                );
+            }
+            _ => return Ok(()),
+        };
+    }
 }
 
 fn check(expr: &Planned, null_is_false: bool) -> PlanResult<TreeNodeRecursion> {
@@ -94,6 +132,10 @@ impl Visitor for Syntax {
 
     fn pre_visit_expr(&mut self, expr: &Expr) -> Refusal {
         Refusal::Break(match expr {
+            Expr::Cast {
+                data_type: DataType::Char(Some(_)) | DataType::Character(Some(_)),
+                ..
+            } => "char(n); use left(…, n)",
             Expr::SimilarTo { .. } => "SIMILAR TO; use LIKE or ~",
             Expr::IsDistinctFrom(_, right) | Expr::IsNotDistinctFrom(_, right)
                 if matches!(

@@ -35,14 +35,23 @@ pub fn mark(query: &mut Query) -> crate::error::Result<()> {
         }
     }
     if matches!(*query.body, SetExpr::SetOperation { op: SetOperator::Union, .. }) {
-        let mut outer = parser("SELECT * FROM (SELECT 1) AS u")?.parse_query()?.body;
-        if let Some(TableFactor::Derived { subquery, alias: Some(alias), .. }) =
-            only_table(&mut outer)
-        {
-            alias.name = Ident::new(MARK);
-            std::mem::swap(&mut subquery.body, &mut query.body);
-            query.body = outer;
-        }
+        let mut outer = parser("SELECT 1")?.parse_query()?;
+        std::mem::swap(&mut outer.body, &mut query.body);
+        wrap(&mut outer, MARK)?;
+        query.body = outer.body;
+    }
+    Ok(())
+}
+
+/// Turns `query` into `SELECT * FROM (query) AS name`.
+pub fn wrap(query: &mut Query, name: &str) -> crate::error::Result<()> {
+    let mut outer = parser("SELECT * FROM (SELECT 1) AS u")?.parse_query()?;
+    if let Some(TableFactor::Derived { subquery, alias: Some(alias), .. }) =
+        only_table(&mut outer.body)
+    {
+        alias.name = Ident::new(name);
+        std::mem::swap(&mut **subquery, query);
+        *query = *outer;
     }
     Ok(())
 }

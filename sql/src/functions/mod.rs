@@ -3,6 +3,7 @@
 pub mod arguments;
 pub mod intervals;
 pub mod parsing;
+pub mod regexes;
 mod sizes;
 pub mod texts;
 

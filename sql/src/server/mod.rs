@@ -81,6 +81,10 @@ pub async fn serve(args: ServeArgs, cluster: Cluster, engine: Arc<Engine>) -> an
         tls.is_some() || cluster.tls_authority.is_none(),
         "logins need --tls-certificate and --tls-key"
     );
+    // A session has about ten descriptors.
+    if let Err(error) = rlimit::increase_nofile_limit(u64::MAX) {
+        tracing::warn!(%error, "can't raise the limit of open files");
+    }
     let listener = TcpListener::bind(&args.listen)
         .await
         .with_context(|| format!("can't listen at {}", args.listen))?;
@@ -155,7 +159,7 @@ impl Server {
             let id = cluster.cluster_id.unwrap_or_default();
             let status = ParameterStatus::new("quipu.cluster_id".into(), id);
             socket.feed(Backend::ParameterStatus(status)).await?;
-            on_own_thread(async {
+            on_own_threads(self.engine.threads_per_query(), async {
                 tokio::select! {
                     biased;
                     () = self.stopping.cancelled() => Ok(()),
@@ -196,9 +200,14 @@ impl Server {
     }
 }
 
-/// Planning never yields, so a few statements on the runtime's workers would stall all sessions.
-fn on_own_thread<T>(session: impl Future<Output = T>) -> T {
-    tokio::task::block_in_place(|| tokio::runtime::Handle::current().block_on(session))
+/// Neither planning nor a function yields, so on shared workers a statement could stall all
+/// sessions. Returns when the session's tasks have ended too.
+fn on_own_threads(workers: usize, session: impl Future<Output = Result<()>>) -> Result<()> {
+    tokio::task::block_in_place(|| {
+        let mut builder = tokio::runtime::Builder::new_multi_thread();
+        builder.worker_threads(workers).thread_stack_size(limits::STACK_BYTES).enable_all();
+        builder.build()?.block_on(session)
+    })
 }
 
 fn settings_of(parameters: &BTreeMap<String, String>) -> Result<Settings> {
