@@ -354,3 +354,14 @@ def test_the_caller_is_limited_and_audited_on_the_node_that_executes(secure):
     until(lambda: secure.send("POST", "topics/ann-0/events", "x" * 200_000, login).status == 429)
     secure.quipu("user", "rm", "ann")
     assert list(stream)[-1][2]["code"] == "UNAUTHENTICATED"
+
+
+def test_a_call_that_is_refused_before_its_body_keeps_the_connection(cluster: Cluster) -> None:
+    body = b" " * 500_000
+    headers = {"Content-Type": "application/json", "Quipu-Token": "no token"}
+    with closing(HTTPConnection(urlsplit(cluster.urls[0]).netloc, timeout=60)) as connection:
+        for _ in range(3):
+            connection.request("POST", "/v1/topics", body, headers)
+            with connection.getresponse() as response:
+                assert (response.status, response.will_close) == (400, False)
+                assert b"token" in response.read().lower()

@@ -71,12 +71,22 @@ impl Admission {
         request: Request,
     ) -> Reply<Response> {
         let (mut head, body) = request.into_parts();
-        let ctx = login.ctx(node, &head.headers).await?;
-        // Only waits out earlier debt: the calls that the gateway makes are what is charged.
-        ctx.throttle(Meter::Requests, 0).await?;
-        let _permit = ctx.calls.take()?;
-        token::take(&head.headers, &**ctx.order_clock()).map_err(ApiError::invalid)?;
-        let session = self.gateway.session(ctx).await?;
+        let admitted = async {
+            let ctx = login.ctx(node, &head.headers).await?;
+            // Only waits out earlier debt: the calls that the gateway makes are what is charged.
+            ctx.throttle(Meter::Requests, 0).await?;
+            let permit = ctx.calls.take()?;
+            token::take(&head.headers, &**ctx.order_clock()).map_err(ApiError::invalid)?;
+            Reply::Ok((self.gateway.session(ctx).await?, permit))
+        };
+        let (session, _permit) = match admitted.await {
+            Ok(admitted) => admitted,
+            Err(problem) if head.headers.contains_key(header::EXPECT) => return Err(problem),
+            Err(problem) => {
+                discard(body.into_data_stream()).await;
+                return Err(problem);
+            }
+        };
         let late = |_| {
             Problem::invalid("the body came too slowly").with_status(StatusCode::REQUEST_TIMEOUT)
         };
@@ -129,9 +139,7 @@ impl Admission {
                 Err(problem) => problem,
             },
         };
-        // Most clients read no response before they have sent all, and would see only a reset.
-        let discard = async { while let Some(Ok(_)) = chunks.next().await {} };
-        timeout(limits::CALL_WITHIN, discard).await.unwrap_or_default();
+        discard(chunks).await;
         Err(problem)
     }
 
@@ -152,6 +160,13 @@ impl Admission {
         }
         Ok((bytes.into(), permit))
     }
+}
+
+/// Reads the body of a refused call. Else the connection would be closed, and the client would see
+/// a reset in place of this response or the next.
+async fn discard(mut chunks: BodyDataStream) {
+    let all = async { while let Some(Ok(_)) = chunks.next().await {} };
+    timeout(limits::CALL_WITHIN, all).await.unwrap_or_default();
 }
 
 impl Memory {
