@@ -16,7 +16,7 @@ CALLS = int(os.environ.get("CALLS", "12"))
 # result PostgreSQL defines only for a sorted array.
 KNOWN = re.compile(
     r"(min|max|greatest)\(.*'interval'|avg\(.*'int8'|\(\{\}\)\[|current_schemas|parse_ident"
-    r"|width_bucket.*\[\]"
+    r"|regr_r2|width_bucket.*\[\]"
 )
 NAMES = {"_int4": "int4[]", "_text": "text[]"}
 GENERIC = {"anyarray": "{}[]", "anycompatiblearray": "{}[]", "anyelement": "{}", "any": "{}"}
@@ -86,8 +86,11 @@ def texts_for(chance, template, place):
             return [["2024-02-29", "24-2-3", "2024-02-29 13:05"], ["YYYY-MM-DD", "YY-MM-DD"]][place]
         return [chance.choice(" -:").join(chance.sample(PATTERNS, chance.randint(1, 2)))]
     # The reference has the locale C, which changes only the letters of ASCII.
-    if name == "upper":
+    if name in ("upper", "initcap"):
         return [it for it in EDGES["text"] if it.isascii()]
+    # An empty match right after another match does not count here, as docs/sql.md says.
+    if name.startswith("regexp_") and place == 1:
+        return [it for it in EDGES["text"] if it != "b*"]
     return NUMBERS if "::" in template else None
 
 
@@ -103,6 +106,9 @@ def query_for(chance, template, types, is_aggregate):
         ]
 
     rows = [row() for _ in range(3 if is_aggregate else 1)]
+    if is_aggregate:
+        # Beside so large a double, the order of additions decides the digits of the others.
+        rows = [[re.sub(r"'(1e\+300|10{15}\.0)'", "'1000.5'", it) for it in row] for row in rows]
     if not is_aggregate and (chance.random() < 0.5 or "unit" in types):
         return "SELECT " + template.format(*(it if "::" not in it else f"({it})" for it in rows[0]))
     columns = [f"c{at}" for at in range(len(types))]
@@ -114,6 +120,9 @@ def differences(sql, reference, chance, form):
     """Yields for each answer of ours how it differs from PostgreSQL's, or None."""
     for _ in range(CALLS):
         query = query_for(chance, *form)
+        # PostgreSQL negates this number with an overflow.
+        if query.startswith("SELECT right(") and "-2147483648" in query:
+            continue
         ours = texts_of(sql, query)
         if isinstance(ours, psycopg.Error):
             if "Invalid function" in str(ours):

@@ -241,7 +241,9 @@ def test_a_user_reads_only_what_her_rules_allow(tmp_path):
                 connect(port, **login)
 
 
-@pytest.mark.parametrize("rest", [b"'b')", b"key) FROM airports, generate_series(1, 4)"], ids=["planning", "running"])
+@pytest.mark.parametrize(
+    "rest", [b"'b')", b"key) FROM airports, generate_series(1, 4)"], ids=["planning", "running"]
+)
 def test_statements_that_never_yield_do_not_stall_other_sessions(cluster, rest):
     query = b"SELECT levenshtein(repeat('a', 900000), repeat('b', 900000) || " + rest
     with server(cluster) as (port, process), ExitStack() as sessions:

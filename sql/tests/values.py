@@ -3,6 +3,7 @@
 import math
 import os
 import random
+import re
 from datetime import datetime, timedelta
 
 import psycopg
@@ -75,10 +76,10 @@ def texts_of(connection: psycopg.Connection, query: str, parameters: object = No
 
 
 def agree(ours: object, theirs: object) -> bool:
-    """Numbers may differ in their trailing zeros, and fractions after the ninth digit."""
+    """Numbers may differ in their trailing zeros, and doubles after the ninth digit."""
     if isinstance(ours, list) and isinstance(theirs, list):
         return len(ours) == len(theirs) and all(map(agree, ours, theirs))
-    if isinstance(ours, str) and isinstance(theirs, str) and "." in ours + theirs:
+    if isinstance(ours, str) and isinstance(theirs, str) and re.search(r"\.|e\+", ours + theirs):
         try:
             return math.isclose(float(ours), float(theirs), rel_tol=1e-9, abs_tol=1e-9)
         except ValueError:

@@ -42,8 +42,24 @@ pub fn function(mut call: ScalarFunction, schema: &DFSchema) -> Result<Expr> {
                 _ => as_text(argument, from),
             }));
         }
-        ("cosd" | "cotd" | "sind" | "tand", [from]) => {
-            args[0] = without(Refused::OverABillion, take(0), from);
+        ("cosd" | "sind", [from]) => args[0] = without(Refused::OverABillion, take(0), from),
+        ("cotd" | "tand", [from]) => {
+            let degrees = without(Refused::OverABillion, take(0), from);
+            args[0] = without(Refused::RightAngle, degrees, from);
+        }
+        ("like_escape", [DataType::Binary, _]) => return not_impl_err!("ESCAPE for bytea"),
+        ("make_date", [from, _, _]) => {
+            args[0] = cast(without(Refused::BelowOne, take(0), from), from.clone())
+        }
+        ("mod", [left, right]) if left.is_integer() && right.is_integer() => {
+            return Ok(take(0) % take(1));
+        }
+        ("to_timestamp", [from]) if from.is_floating() => {
+            let micros = round_half_even(cast(take(0), DataType::Float64) * lit(1e6));
+            let to = call.func.call(vec![lit(0.0)]).get_type(schema)?;
+            let DataType::Timestamp(_, zone) = to else { return not_impl_err!("to_timestamp") };
+            let micros = cast(micros, DataType::Int64);
+            return Ok(cast(micros, DataType::Timestamp(TimeUnit::Microsecond, zone)));
         }
         ("date_trunc", [_, from @ DataType::Timestamp(_, Some(_)), _]) => {
             let zoned = DataType::Timestamp(TimeUnit::Microsecond, Some(zone_of(&take(2))?.into()));
@@ -54,7 +70,7 @@ pub fn function(mut call: ScalarFunction, schema: &DFSchema) -> Result<Expr> {
             Some("base64") => return Ok(texts::padded_base64(Expr::ScalarFunction(call))),
             _ => return not_impl_err!("encode without the constant 'hex' or 'base64'"),
         },
-        ("sign", [from]) if from.is_floating() => {
+        ("signum", [from]) if from.is_floating() => {
             args[0] = without(Refused::NotFinite, take(0), from)
         }
         ("lpad" | "rpad", [_, _, ..]) => args[1] = at_least_zero(take(1)),
@@ -66,7 +82,16 @@ pub fn function(mut call: ScalarFunction, schema: &DFSchema) -> Result<Expr> {
         ("regexp_replace", [_, _, _, ..]) => {
             (args[1], args[2]) = (regexes::pattern(take(1)), regexes::replacement(take(2)));
         }
-        (name, [_, _, ..]) if name.starts_with("regexp_") => args[1] = regexes::pattern(take(1)),
+        (name, [_, _, rest @ ..]) if name.starts_with("regexp_") => {
+            let mut pattern = regexes::pattern(take(1));
+            if matches!(name, "regexp_count" | "regexp_instr") && !rest.is_empty() {
+                pattern = without(Refused::Anchor, pattern, &DataType::Utf8);
+            }
+            args[1] = pattern;
+            if let ("regexp_like" | "regexp_match", [flags]) = (name, rest) {
+                args[2] = without(Refused::Null, std::mem::take(&mut args[2]), flags);
+            }
+        }
         ("to_char", [span, _]) if is_span(span) => {
             let Some(pattern) = text(&args[1]) else {
                 return not_impl_err!("to_char without a constant pattern");
@@ -86,8 +111,11 @@ pub fn aggregate(mut call: AggregateFunction, schema: &DFSchema) -> Expr {
             args[0] = cast(std::mem::take(&mut args[0]), EXACT_SUMMAND);
             return cast(Expr::AggregateFunction(call), DataType::Int64);
         }
-        Some(types @ [_, _])
-            if ["corr", "covar", "regr_"].iter().any(|it| name.starts_with(it)) =>
+        Some(types)
+            if ["corr", "covar", "regr_", "stddev", "var"]
+                .iter()
+                .any(|it| name.starts_with(it))
+                && types.iter().all(|it| it.is_numeric() || it.is_null()) =>
         {
             let each = std::mem::take(args).into_iter().zip(types);
             args.extend(each.map(|(argument, from)| without(Refused::NotFinite, argument, from)));

@@ -64,24 +64,8 @@ pub fn rewrite(expr: &mut Expr, settings: &Settings) -> Result<Option<Expr>> {
         Expr::Identifier(name) if is_current_schema(name) => {
             Ok(Some(string(crate::catalog::SCHEMA)))
         }
-        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. }
-            if let Expr::Subquery(query) = &**right =>
-        {
-            Ok(Some(Expr::InSubquery {
-                expr: left.clone(),
-                subquery: query.clone(),
-                negated: false,
-            }))
-        }
-        // DataFusion would take a column of the outer query for one of the same name within.
-        Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
-            if let Expr::Subquery(query) = &**right =>
-        {
-            let mut query = query.clone();
-            unions::wrap(&mut query, "compared\0set")?;
-            **right = Expr::Subquery(query);
-            Ok(None)
-        }
+        Expr::AnyOp { .. } | Expr::AllOp { .. } => any_or_all(expr),
+        Expr::Cast { .. } => cast(expr),
         // The parser gives `^` precedence over the sign.
         Expr::UnaryOp { op: UnaryOperator::Minus, expr: power }
             if matches!(**power, Expr::BinaryOp { op: BinaryOperator::PGExp, .. }) =>
@@ -93,46 +77,11 @@ pub fn rewrite(expr: &mut Expr, settings: &Settings) -> Result<Option<Expr>> {
             *base = expression("-$1", std::slice::from_ref(base))?;
             Ok(Some(*power.clone()))
         }
-        // Arrow would cut off the fraction.
-        Expr::Cast {
-            expr, data_type: DataType::Timestamp(Some(digits @ (0 | 3)), zone), ..
-        } => {
-            let (unit, half) =
-                if *digits == 0 { ("second", 500_000) } else { ("millisecond", 500) };
-            let to = DataType::Timestamp(None, *zone);
-            let template =
-                format!("date_trunc('{unit}', $1::{to} + interval '{half} microseconds')");
-            expression(&template, std::slice::from_ref(expr)).map(Some)
-        }
-        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. }
-            if let list @ Some(_) = elements(right)? =>
-        {
-            in_list(left, list, false)
-        }
-        Expr::AnyOp { right, .. } => {
-            let array = *right.clone();
-            expression("$1 OR any_of_none($2)", &[expr.clone(), array]).map(Some)
-        }
-        Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => {
-            in_list(left, elements(right)?, true)
-        }
         Expr::BinaryOp { left, op: BinaryOperator::HashArrow, right } => {
             path(left, right, "$1 -> $2")
         }
         Expr::BinaryOp { left, op: BinaryOperator::HashLongArrow, right } => {
             path(left, right, "$1 ->> $2")
-        }
-        Expr::Cast { expr: inner, data_type: DataType::Array(_), .. } => {
-            if let Some(elem) = elements(inner)? {
-                **inner = Expr::Array(Array { elem, named: true });
-            }
-            Ok(None)
-        }
-        Expr::Cast { expr, data_type: DataType::JSON | DataType::JSONB, .. } => {
-            let checked = text(expr).map(serde_json::from_str::<serde::de::IgnoredAny>).transpose();
-            checked
-                .map(|_| None)
-                .map_err(|error| SqlState::INVALID_TEXT.error(format!("invalid JSON: {error}")))
         }
         // The tokenizer takes the sign of a negative index for a part of the operator.
         Expr::BinaryOp { left, op: BinaryOperator::Custom(op), right }
@@ -155,10 +104,6 @@ pub fn rewrite(expr: &mut Expr, settings: &Settings) -> Result<Option<Expr>> {
             Ok(None)
         }
         Expr::Extract { .. } => expression("$1::float8", std::slice::from_ref(expr)).map(Some),
-        Expr::Cast { expr, data_type: DataType::Bytea, .. } => {
-            let hex = text(expr).and_then(|text| text.strip_prefix("\\x"));
-            hex.map(|hex| expression("decode($1, 'hex')", &[string(hex)])).transpose()
-        }
         Expr::InList { expr, list, negated } => in_list(expr, Some(std::mem::take(list)), *negated),
         Expr::Substring { substring_from: Some(from), .. } if text(from).is_some() => {
             Err(not_supported("substring by a pattern"))
@@ -170,6 +115,66 @@ pub fn rewrite(expr: &mut Expr, settings: &Settings) -> Result<Option<Expr>> {
             if matches!(&*unqualified(collation), "C" | "default") =>
         {
             Ok(Some(*expr.clone()))
+        }
+        _ => Ok(None),
+    }
+}
+
+fn any_or_all(expr: &mut Expr) -> Result<Option<Expr>> {
+    match expr {
+        // DataFusion would take a column of the outer query for one of the same name within.
+        Expr::AnyOp { right, .. } | Expr::AllOp { right, .. }
+            if let Expr::Subquery(query) = &**right =>
+        {
+            let mut query = query.clone();
+            unions::wrap(&mut query, "compared\0set")?;
+            **right = Expr::Subquery(query);
+            Ok(None)
+        }
+        Expr::AnyOp { left, compare_op: BinaryOperator::Eq, right, .. }
+            if let list @ Some(_) = elements(right)? =>
+        {
+            in_list(left, list, false)
+        }
+        Expr::AnyOp { right, .. } => {
+            let array = *right.clone();
+            expression("$1 OR any_of_none($2)", &[expr.clone(), array]).map(Some)
+        }
+        Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => {
+            in_list(left, elements(right)?, true)
+        }
+        _ => Ok(None),
+    }
+}
+
+fn cast(expr: &mut Expr) -> Result<Option<Expr>> {
+    match expr {
+        // Arrow would cut off the fraction.
+        Expr::Cast {
+            expr, data_type: DataType::Timestamp(Some(digits @ (0 | 3)), zone), ..
+        } => {
+            let (unit, half) =
+                if *digits == 0 { ("second", 500_000) } else { ("millisecond", 500) };
+            let to = DataType::Timestamp(None, *zone);
+            let template =
+                format!("date_trunc('{unit}', $1::{to} + interval '{half} microseconds')");
+            expression(&template, std::slice::from_ref(expr)).map(Some)
+        }
+        Expr::Cast { expr: inner, data_type: DataType::Array(_), .. } => {
+            if let Some(elem) = elements(inner)? {
+                **inner = Expr::Array(Array { elem, named: true });
+            }
+            Ok(None)
+        }
+        Expr::Cast { expr, data_type: DataType::JSON | DataType::JSONB, .. } => {
+            let checked = text(expr).map(serde_json::from_str::<serde::de::IgnoredAny>).transpose();
+            checked
+                .map(|_| None)
+                .map_err(|error| SqlState::INVALID_TEXT.error(format!("invalid JSON: {error}")))
+        }
+        Expr::Cast { expr, data_type: DataType::Bytea, .. } => {
+            let hex = text(expr).and_then(|text| text.strip_prefix("\\x"));
+            hex.map(|hex| expression("decode($1, 'hex')", &[string(hex)])).transpose()
         }
         _ => Ok(None),
     }

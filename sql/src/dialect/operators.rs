@@ -5,9 +5,10 @@ use datafusion::arrow::compute::kernels::numeric;
 use datafusion::arrow::datatypes::{DataType, Float64Type, TimeUnit};
 use datafusion::arrow::error::ArrowError;
 use datafusion::common::{DFSchema, Result};
+use datafusion::functions_nested::expr_fn::array_has_all;
 use datafusion::logical_expr::planner::{PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::type_coercion::binary::binary_numeric_coercion;
-use datafusion::logical_expr::{Expr, ExprSchemable, cast};
+use datafusion::logical_expr::{Expr, ExprSchemable, cast, when};
 use datafusion::sql::sqlparser::ast::BinaryOperator::{
     ArrowAt, AtArrow, Divide, Minus, Modulo, Multiply, Plus, StringConcat,
 };
@@ -76,10 +77,13 @@ pub fn plan(mut expr: RawBinaryExpr, schema: &DFSchema) -> Result<PlannerResult<
             return planned(cast(result, DataType::Decimal128(38, scale)));
         }
         (AtArrow | ArrowAt, DataType::List(_), DataType::List(_)) => {
-            let (part, of_part) =
-                if op == AtArrow { (&mut right, &of_right) } else { (&mut left, &of_left) };
-            let array = without(Refused::Null, std::mem::take(part), of_part);
-            *part = without(Refused::NullElement, array, of_part);
+            let (whole, part, of_part) =
+                if op == AtArrow { (left, right, &of_right) } else { (right, left, &of_left) };
+            let part = without(Refused::Null, part, of_part);
+            let has_all =
+                array_has_all(whole.clone(), without(Refused::NullElement, part, of_part));
+            // DataFusion would find an empty array in NULL.
+            return planned(when(whole.is_not_null(), has_all).end()?);
         }
         (StringConcat, DataType::Utf8, _) | (StringConcat, _, DataType::Utf8)
             if !of_left.is_nested() && !of_right.is_nested() =>

@@ -15,13 +15,21 @@ pub enum Refused {
     NotFinite,
     /// The functions of degrees lose their precision.
     OverABillion,
+    /// A multiple of 90 degrees, where a tangent or cotangent is infinite.
+    RightAngle,
+    /// A year before the first.
+    BelowOne,
+    /// In a search from a position, `^` and `\y` would match at that position.
+    Anchor,
 }
 
 /// Passes `argument` on, whose type is `of_type`, and fails at a value that is `refused`.
 pub fn without(refused: Refused, argument: Expr, of_type: &DataType) -> Expr {
     let of_type = match refused {
-        Refused::NotFinite | Refused::OverABillion => DataType::Float64,
-        _ => of_type.clone(),
+        Refused::Null | Refused::NullElement | Refused::EmptyArray | Refused::Anchor => {
+            of_type.clone()
+        }
+        _ => DataType::Float64,
     };
     let name = format!("without_{refused:?}");
     let udf = function(&name, std::slice::from_ref(&of_type), of_type.clone(), move |arrays| {
@@ -34,6 +42,18 @@ pub fn without(refused: Refused, argument: Expr, of_type: &DataType) -> Expr {
             Refused::EmptyArray => (lists().any(|it| it.is_empty()), "an empty array"),
             Refused::NotFinite => (numbers().any(|it| !it.is_finite()), "NaN or infinity"),
             Refused::OverABillion => (numbers().any(|it| it.abs() > 1e9), "over a billion degrees"),
+            Refused::RightAngle => {
+                (numbers().any(|it| it % 90.0 == 0.0), "a multiple of 90 degrees")
+            }
+            Refused::BelowOne => (numbers().any(|it| it < 1.0), "a number below 1"),
+            Refused::Anchor => {
+                let is_anchored =
+                    |it: &str| it.replace("[^", "").contains('^') || it.contains("\\b");
+                (
+                    array.as_string::<i32>().iter().flatten().any(is_anchored),
+                    "a pattern with an anchor",
+                )
+            }
         };
         if is_found { not_impl_err!("{what} as this argument") } else { Ok(array.clone()) }
     });
