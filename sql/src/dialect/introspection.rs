@@ -48,7 +48,8 @@ const TYPE_TREE: &str = "
         NULL::oid AS range_subtype, NULL::text[] AS attrtypoids, NULL::text[] AS attrnames,
         (t.oid <> wanted.oid)::int AS depth, NULL::text AS basetype_name,
         format_type(t.typelem, -1) AS elemtype_name, NULL::text AS range_subtype_name
-    FROM pg_catalog.pg_type wanted JOIN pg_catalog.pg_type t ON t.oid IN (wanted.oid, wanted.typelem)
+    FROM pg_catalog.pg_type wanted
+        JOIN pg_catalog.pg_type t ON t.oid IN (wanted.oid, wanted.typelem)
     WHERE wanted.oid = ANY($1) ORDER BY depth DESC";
 
 static RULES: LazyLock<PostgresCompatibilityParser> =

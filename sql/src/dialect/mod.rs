@@ -2,7 +2,7 @@
 //!
 //! - On the syntax tree work `expressions`, `names`, `refusals` and `size`, and for queries of the
 //!   catalog `introspection`.
-//! - While it is planned, `typed` applies `constants`, `operators` and `calls`, and `unions` its own.
+//! - During planning work `unions` and `typed`, which applies `constants`, `operators` and `calls`.
 //! - On the plan work `types`, `times` and `time_zone`.
 
 mod calls;
