@@ -189,12 +189,14 @@ def test_two_copies_apply_each_event_once_whatever_is_killed(cluster, postgres, 
                 model.wait(client.token)
                 advances()
         with model.running():
-            with cluster.killed(0):
-                advances()
-            if not model.database.endswith(".db"):
-                # A copy outlasts an outage only once it has reached its database.
+            is_postgres = not model.database.endswith(".db")
+            if is_postgres:
+                # A copy outlasts an outage only once it has reached the cluster and its database.
                 sql = "SELECT pid FROM pg_stat_activity WHERE query ~ 'quipu_projections|^COMMIT'"
                 until(lambda: len(model.query(f"{sql} AND pid <> pg_backend_pid()")) == 2)
+            with cluster.killed(0):
+                advances()
+            if is_postgres:
                 postgres.control("-mimmediate", "restart")
             advances()
             stop.set()
