@@ -93,14 +93,17 @@ test-sql: deps ## quipu-sql beside PostgreSQL, and with its clients; ARGS go to 
 sim: deps ## simulate a cluster under faults; ARGS go to quipu-sim
 	cargo sim $(ARGS)
 
-# The quick half leaves real processes out.
+# The quick half leaves real processes out. The demo loses events only if its kill comes between
+# their acknowledgement and their sending to the followers, so it is repeated until one does.
 ZOO_BIN = target/zoo/debug
 zoo: deps ## plant bugs in nodes and see that the simulator catches each
 	cargo sim zoo run $(ARGS)
 ifeq ($(findstring --quick,$(ARGS)),)
 	cargo sim-build --bin quipud --bin quipu
-	{ ! QUIPU_ZOO=ack-before-quorum $(ZOO_BIN)/quipu demo --quipud $(ZOO_BIN)/quipud; } | \
-	  grep '^verdict: '
+	for run in {1..40}; do \
+	  { ! QUIPU_ZOO=ack-before-quorum $(ZOO_BIN)/quipu demo --quipud $(ZOO_BIN)/quipud; } | \
+	    grep '^verdict: ' && exit; \
+	done; exit 1
 endif
 
 # Each bench starts its own nodes and takes them away. What the figures mean: docs/benchmarks.md.
