@@ -9,6 +9,7 @@ only the difference counts, which leaves out the start, the preparation and the 
 from __future__ import annotations
 
 import argparse
+import contextlib
 import json
 import subprocess
 import sys
@@ -40,6 +41,7 @@ EVENTS = {
 }
 SHORT_SECONDS, LONG_SECONDS = 2, 8
 START_SECONDS_MAX = 30
+ATTACH_RETRIES = 5
 
 
 def main() -> None:
@@ -73,8 +75,7 @@ def count(build: Path, load: str, seconds: int) -> tuple[float, list[float]]:
     with tempfile.TemporaryFile() as output:
         bench = subprocess.Popen(command, stdout=output, stderr=subprocess.DEVNULL)
         try:
-            perf = ["perf", "stat", "-x;", "--log-fd=1", *perf_events()]
-            counted = run([*perf, "--pid", ",".join(nodes_of(bench))])
+            counted = attach_perf(nodes_of(bench))
             if bench.wait(RUN_SECONDS_MAX) != 0:
                 raise Failed(f"quipu bench failed with {bench.returncode}")
         finally:
@@ -86,6 +87,15 @@ def count(build: Path, load: str, seconds: int) -> tuple[float, list[float]]:
     rows = [line.split(";") for line in counted.splitlines() if ";" in line]
     microseconds = {"msec": 1e3, "ns": 1e-3}
     return rate * seconds, [float(row[0]) * microseconds.get(row[1], 1) for row in rows]
+
+
+def attach_perf(pids: list[str]) -> str:
+    """Counts until the processes end. perf fails if one of their threads ends while it attaches."""
+    perf = ["perf", "stat", "-x;", "--log-fd=1", *perf_events(), "--pid", ",".join(pids)]
+    for _ in range(ATTACH_RETRIES):
+        with contextlib.suppress(Failed):
+            return run(perf)
+    return run(perf)
 
 
 def nodes_of(bench: subprocess.Popen[bytes]) -> list[str]:
