@@ -6,8 +6,8 @@
 readonly TURNS=(
   "power-cuts s3 s3-faults kafka-transactions checkers plans"
   "upgrade-0.3 upgrade-acting kafka-versions kafka-compare"
-  "upgrade-6e76ded6 kafka-connect kafka-logins racks kubernetes"
-  "kafka-clients transaction-kills kafka-tools s3-switch"
+  "upgrade-6e76ded6 kubernetes"
+  "kafka-clients transaction-kills kafka-tools s3-switch kafka-connect kafka-logins racks"
   "zoo"
   "kafka-migration kafka-streams kafka-flink package client-packages"
   "sql openapi console"

@@ -167,7 +167,7 @@ def test_no_append_fails_or_waits_while_the_cluster_is_operated():
             upgrade("settings.balance=all")
         for worker in ("worker-1", "worker-2", "worker-3"):
             with step(f"drain {worker}"):
-                kubectl("drain", worker, "--timeout", "100s")
+                kubectl("drain", worker, "--timeout", "130s")
                 time.sleep(5)
                 kubectl("uncordon", worker)
         with step("lose a volume"):
@@ -189,7 +189,7 @@ def test_no_append_fails_or_waits_while_the_cluster_is_operated():
     print(f"{len(load.acknowledged)} appends")
     assert not load.errors and load.acknowledged <= load.stored()
     assert max(slowest.values()) <= APPEND_SECONDS_MAX, slowest
-    helm("uninstall", "events", "--wait")
+    helm("uninstall", "events")
 
 
 def test_a_secure_release_has_outside_listeners_runners_and_sql(tmp_path):

@@ -20,6 +20,9 @@ resources:
 spreadOverZones: true
 # Lets several nodes share a worker, whose loss can then stop the cluster.
 shareWorkers: false
+# A pod serves this long after it is told to stop. Kafka's clients may try the old address of the
+# pod that was restarted before it for 30 s, and would wait if that pod got the leaderships earlier.
+stopDelaySeconds: 30
 nodeSelector: {}
 tolerations: []
 serviceAccountName: ""

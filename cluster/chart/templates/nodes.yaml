@@ -31,9 +31,6 @@ spec:
   replicas: {{ .Values.replicas }}
   # Started one by one, the nodes would wait for a majority for ever.
   podManagementPolicy: Parallel
-  # A Kafka client may try a pod's old address for this long, and needs the new one before the next
-  # pod hands its leaderships over.
-  minReadySeconds: 30
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
@@ -43,6 +40,7 @@ spec:
     spec:
       {{- include "quipu.pod" . | nindent 6 }}
       serviceAccountName: {{ .Values.serviceAccountName | quote }}
+      terminationGracePeriodSeconds: {{ add .Values.stopDelaySeconds 30 }}
       {{- if .Values.spreadOverZones }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
@@ -100,6 +98,10 @@ spec:
             httpGet: { path: /readyz, port: metrics, scheme: {{ $scheme }} }
             periodSeconds: 2
             timeoutSeconds: 5
+          # Unlike minReadySeconds, this also holds for a drain, and from one upgrade to the next.
+          lifecycle:
+            preStop:
+              exec: { command: [sh, -c, "sleep {{ int .Values.stopDelaySeconds }}"] }
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - { name: data, mountPath: /var/lib/quipu }
