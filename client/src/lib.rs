@@ -150,6 +150,8 @@ pub use error::{
     AdminError, AppendError, CallError, Code, ConnectError, ConsumeError, ErrorCode, GroupError,
     Outcome, ProduceError, ReadError,
 };
+#[doc(hidden)]
+pub use events::SqlCopy;
 pub use events::{
     Cause, EventReader, Events, FindOptions, Found, LeftOut, NewEvent, ShapeError, Sought, Trace,
     TypedEvent, Upcast,

@@ -12,6 +12,7 @@ pub(crate) mod json;
 mod new;
 mod reader;
 mod select;
+mod sql_copy;
 mod trace;
 mod typed;
 
@@ -32,6 +33,8 @@ pub use reader::EventReader;
 pub(crate) use reader::Parts;
 pub use select::LeftOut;
 pub(crate) use select::LeftOutListener;
+#[doc(hidden)]
+pub use sql_copy::SqlCopy;
 pub use trace::Trace;
 pub use typed::{ShapeError, TypedEvent, Upcast};
 

@@ -139,6 +139,13 @@ impl Client {
 }
 
 impl EventReader {
+    /// The topic's paths by which it finds attributes. No stable API.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn mapping(&self) -> &Mapping {
+        &self.mapping
+    }
+
     /// Returns the record's event, with its attributes, time and data.
     #[must_use]
     pub fn event<'a>(&'a self, record: &'a ConsumedRecord) -> Event<'a> {

@@ -177,6 +177,8 @@ impl FeatureLevel {
     /// New groups are spread over racks, the metadata's voters can be chosen, moves can be
     /// cancelled, and the cluster may have `balance=all`.
     pub const BALANCER: FeatureLevel = FeatureLevel(11);
+    /// The cluster may have `sql.copy.url`, whose files every node deletes before an erasure ends.
+    pub const SQL_COPY: FeatureLevel = FeatureLevel(11);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -1,4 +1,5 @@
-//! The `Data` service: filtered reads that count what they left out, and decoding by schemas.
+//! The `Data` service: filtered reads that count what they left out, decoding by schemas, and the
+//! validity of SQL's columnar copy.
 
 use quipu_proto::v1;
 use quipu_proto::v1::data_server::Data;
@@ -6,10 +7,12 @@ use quipu_proto::v1::decoded_value::Result as Decoded;
 use tonic::{Request, Response, Status};
 
 use super::login::context_of;
+use super::status::answer;
 use super::{delivery, events};
 use node_runtime::limits;
 use node_service::names;
 use node_service::read::decode::decode;
+use node_service::read::sql_copy;
 
 /// quipu.v1.Data.
 pub(super) struct DataService;
@@ -35,6 +38,14 @@ impl Data for DataService {
             }
         });
         delivery::answer(&ctx, scanned, memory)
+    }
+
+    async fn describe_sql_copy(
+        &self,
+        request: Request<v1::DescribeSqlCopyRequest>,
+    ) -> Result<Response<v1::DescribeSqlCopyResponse>, Status> {
+        let v1::DescribeSqlCopyRequest { topic, partition } = request.get_ref();
+        answer(sql_copy::describe(&context_of(&request), names::partition(topic, *partition)).await)
     }
 
     async fn decode(

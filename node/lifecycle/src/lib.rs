@@ -4,6 +4,7 @@
 //!
 //! - `cleaning`: runs the passes of the partitions that this node leads.
 //! - `erasures`: hides erased keys; `sweeps`: reports their removal, and sweeps the files.
+//! - `sql_copy`: deletes the outdated files of SQL's columnar copy.
 //! - `scrubs`: schedules scrubs; `replica_scrub`: checks one replica.
 //! - `report`: the state of all this, on this node and in the cluster.
 
@@ -12,6 +13,7 @@ mod erasures;
 mod replica_scrub;
 mod report;
 mod scrubs;
+mod sql_copy;
 mod sweeps;
 
 use std::collections::BTreeMap;

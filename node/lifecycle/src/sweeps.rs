@@ -1,5 +1,6 @@
 //! The last steps of an [erasure](node_core::metadata::Erasure) on this node: it reports when its
-//! replicas have removed the records, sweeps them out of its files, and reports that too.
+//! replicas have removed the records, sweeps them out of its files and SQL's columnar copy, and
+//! reports that too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use node_core::ids::TopicId;
 use node_core::metadata::{Erasure, ErasureReport, MetadataCommand, MetadataState};
 use tokio::time::{Instant, sleep};
 
+use super::sql_copy::{Collector, PartlyTrimmed};
 use super::{scan_interval, store};
 use crate::Lifecycle;
 use node_cluster::{LocalReplica, OpenError, ReplicaKind};
@@ -25,7 +27,11 @@ pub(super) struct Sweeps {
     lifecycle: Arc<Lifecycle>,
     /// The additional pause after a failure.
     backoff: Duration,
+    sql_copy: Collector,
 }
+
+/// The erasures that a sweep has covered, and the last entry of the metadata before it.
+type Swept = (Vec<u64>, Option<u64>);
 
 impl Job for Sweeps {
     fn name(&self) -> &'static str {
@@ -39,10 +45,8 @@ impl Job for Sweeps {
     async fn tick(&mut self) -> Tick {
         let began = Instant::now();
         self.backoff = Duration::ZERO;
-        let Err(error) = self.sweep_if_due().await else { return Ok(()) };
-        self.lifecycle.state.lock().wants_scrub |= error.is_damage();
-        self.backoff = began.elapsed() * limits::CLEANER_RETRY_FACTOR;
-        Err(error.into())
+        let swept = self.sweep_everywhere().await;
+        swept.inspect_err(|_| self.backoff = began.elapsed() * limits::CLEANER_RETRY_FACTOR)
     }
 
     fn pause(&self) -> Pause {
@@ -52,10 +56,24 @@ impl Job for Sweeps {
 
 impl Sweeps {
     pub(super) fn new(lifecycle: &Arc<Lifecycle>) -> Self {
-        Self { lifecycle: lifecycle.clone(), backoff: Duration::ZERO }
+        let sql_copy = Collector::new(lifecycle);
+        Self { lifecycle: lifecycle.clone(), backoff: Duration::ZERO, sql_copy }
     }
 
-    async fn sweep_if_due(&self) -> Result<(), OpenError> {
+    async fn sweep_everywhere(&mut self) -> Tick {
+        let collected = self.sql_copy.collect_if_due().await;
+        let swept = self.sweep_if_due(collected.is_ok()).await;
+        let swept =
+            swept.inspect_err(|it| self.lifecycle.state.lock().wants_scrub |= it.is_damage());
+        let Some((ids, index)) = swept? else { return Ok(collected?) };
+        // Last, so that a file that was being written when the erasure began goes too.
+        self.sql_copy.collect(PartlyTrimmed::Delete).await?;
+        self.report_erasures(ids, index).await;
+        Ok(())
+    }
+
+    /// Without `can_report`, a sweep would end no erasure, so none is made for them.
+    async fn sweep_if_due(&self, can_report: bool) -> Result<Option<Swept>, OpenError> {
         let metadata = self.lifecycle.host.metadata();
         let me = self.lifecycle.host.me();
         let now_ms = self.lifecycle.host.clock().now_ms();
@@ -74,8 +92,9 @@ impl Sweeps {
                     erasure.removed.contains(&node)
                         || !self.lifecycle.host.liveness().is_alive(node)
                 });
-                is_due |=
-                    is_ready && erasure.request.has_used(limits::ERASURE_SWEEP_DIVISOR, now_ms);
+                is_due |= is_ready
+                    && can_report
+                    && erasure.request.has_used(limits::ERASURE_SWEEP_DIVISOR, now_ms);
                 unswept.push(id);
             } else if members().all(|node| erasure.swept.contains(&node)) {
                 // The only node that was missing has left the cluster.
@@ -94,9 +113,8 @@ impl Sweeps {
             // A scrub asks only once.
             self.sweep().await.inspect_err(|_| self.lifecycle.state.lock().wants_sweep = true)?;
             store(&self.lifecycle, |stored| stored.swept_ms = Some(now_ms));
-            self.report_erasures(unswept, index).await;
         }
-        Ok(())
+        Ok(is_due.then_some((unswept, index)))
     }
 
     /// The open erasures of which no replica in this node's store has a record. That includes

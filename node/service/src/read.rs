@@ -8,6 +8,7 @@ pub mod decode;
 pub mod describe;
 pub mod events;
 mod keys;
+pub mod sql_copy;
 
 use std::sync::Arc;
 use std::time::Duration;

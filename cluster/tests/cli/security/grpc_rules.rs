@@ -26,7 +26,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("ReadKeyBackward", "1{ 1=t 3=k }", "read topic:t"),
     ("ReadStream", "2{ 1=t }", "read topic:t"),
     ("Select FollowSelected Scan", "1{ 1=t } 2=true", "read topic:t"),
-    ("Seek DescribeRecords FindOrderTime", "1=t", "read topic:t"),
+    ("Seek DescribeRecords FindOrderTime DescribeSqlCopy", "1=t", "read topic:t"),
     ("Read Subscribe Close", "1{ 1=t }", "read topic:t"),
     ("AwaitRecords", "1{ 1{ 1=t } }", "read topic:t"),
     ("ListOffsets", "1=t 3=1", "describe topic:t"),

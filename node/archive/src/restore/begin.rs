@@ -199,8 +199,11 @@ impl Restorer<'_> {
         for scope in source.settings().scopes() {
             let mut overrides = source.settings().overrides(scope);
             match scope {
+                // Two clusters would delete each other's files.
                 Scope::Cluster => {
-                    overrides = overrides.with_object_store(own.settings().object_store())
+                    overrides = overrides
+                        .with_object_store(own.settings().object_store())
+                        .with_sql_copy(own.settings().sql_copy());
                 }
                 Scope::Node(label) if own.node_by_label(*label).is_none() => continue,
                 Scope::Node(_) | Scope::Group(_) => {}

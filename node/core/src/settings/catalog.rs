@@ -128,6 +128,8 @@ pub(super) const SCHEMA_REGISTRY: Definition = stored("schema.registry.url", "",
     .effect("The schema registry by which nodes read Avro and Protobuf values.");
 pub(super) const SQL_ADDRESS: Definition = stored("sql.address", "", Address)
     .effect("The quipu-sql to which nodes pass the SQL of the console and the HTTP API.");
+pub(super) const SQL_COPY: Definition = stored("sql.copy.url", "", Store)
+    .effect("The object store or directory in which quipu-sql keeps a columnar copy of topics.");
 pub(super) const LATENCY_MODE: Definition =
     stored("latency.mode", "enforce", Word(&["enforce", "observe"]))
         .effect("Whether nodes hold bulk work back, or only report what they would do.");
@@ -165,6 +167,7 @@ pub(super) const CLUSTER: &[Definition] = &[
     TRANSACTION_TIMEOUT,
     SCHEMA_REGISTRY,
     SQL_ADDRESS,
+    SQL_COPY,
     LATENCY_MODE,
     ERASE_WITHIN,
     SCRUB_INTERVAL,

@@ -19,7 +19,7 @@ use self::catalog::{
     AUTO_CREATE_TOPICS, BACKUP_INTERVAL, BACKUP_WINDOW, BALANCE, BALANCE_DEAD_AFTER, BALANCE_DELAY,
     CLUSTER, ERASE_WITHIN, GROUP, GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT, LATENCY_MODE,
     NODE, OBJECT_STORE, OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY, SCRUB_INTERVAL, SCRUB_RATE,
-    SQL_ADDRESS, TRANSACTION_TIMEOUT,
+    SQL_ADDRESS, SQL_COPY, TRANSACTION_TIMEOUT,
 };
 pub use self::catalog::{REMOVED_IN_KAFKA_4, TOPIC};
 pub use self::definition::{Definition, Edit, EditKind, Source, Values};
@@ -52,7 +52,7 @@ pub struct Settings(Arc<BTreeMap<Scope, Overrides>>);
 /// Whether a setting of the cluster says where records or credentials are sent.
 #[must_use]
 pub fn is_destination(name: &str) -> bool {
-    [OBJECT_STORE.name, SCHEMA_REGISTRY.name, SQL_ADDRESS.name].contains(&name)
+    [OBJECT_STORE.name, SCHEMA_REGISTRY.name, SQL_ADDRESS.name, SQL_COPY.name].contains(&name)
 }
 
 impl Overrides {
@@ -78,6 +78,19 @@ impl Overrides {
     #[must_use]
     pub fn object_store(&self) -> Option<&str> {
         self.get(OBJECT_STORE.name).filter(|url| !url.is_empty())
+    }
+
+    /// The URL of SQL's columnar copy that these settings of the cluster name.
+    #[must_use]
+    pub fn sql_copy(&self) -> Option<&str> {
+        self.get(SQL_COPY.name).filter(|url| !url.is_empty())
+    }
+
+    /// These settings of the cluster with another URL of SQL's columnar copy.
+    #[must_use]
+    pub fn with_sql_copy(mut self, url: Option<&str>) -> Overrides {
+        self.set(SQL_COPY.name, url.map(str::to_owned));
+        self
     }
 
     /// These settings of the cluster with another object store.
@@ -285,6 +298,12 @@ impl Settings {
     #[must_use]
     pub fn sql_address(&self) -> Option<&str> {
         self.get(&Scope::Cluster, SQL_ADDRESS.name).filter(|address| !address.is_empty())
+    }
+
+    /// The URL of SQL's columnar copy.
+    #[must_use]
+    pub fn sql_copy(&self) -> Option<&str> {
+        self.0.get(&Scope::Cluster)?.sql_copy()
     }
 
     /// The session timeout of members with `group.protocol=consumer`, if the group sets one.

@@ -43,6 +43,8 @@ pub const BLOCKS_DROPPED_MAX: usize = 4_096;
 /// Erasures wait for this part of their time, so that many share a pass and a sweep.
 pub const ERASURE_PASS_DIVISOR: u64 = 8;
 pub const ERASURE_SWEEP_DIVISOR: u64 = 2;
+/// How often a node deletes the invalid files of SQL's columnar copy, besides after each sweep.
+pub const SQL_COPY_COLLECTION_INTERVAL: Duration = Duration::from_secs(60);
 /// A pass begins earlier once a partition hides this many keys.
 pub const ERASED_KEYS_MAX: usize = 1_000;
 /// How often an erasure or a proof checks whether it can be answered.

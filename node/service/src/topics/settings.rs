@@ -305,6 +305,9 @@ fn plan_scope(
     if overrides.has_transaction_timeout() && metadata.level() < FeatureLevel::TRANSACTION_LIMITS {
         return Err(ApiError::level_too_low(FeatureLevel::TRANSACTION_LIMITS));
     }
+    if overrides.sql_copy().is_some() && metadata.level() < FeatureLevel::SQL_COPY {
+        return Err(ApiError::level_too_low(FeatureLevel::SQL_COPY));
+    }
     if overrides.balances_replicas()
         && !expected.balances_replicas()
         && metadata.level() < FeatureLevel::BALANCER
