@@ -20,7 +20,7 @@ readonly SUITE_NAMES
 readonly SQL_CHECK_START_SECONDS=4200
 
 # quipu-sql is a workspace of its own, made of these files.
-readonly SQL_PATHS='^(sql|client/src|proto|lib/(cel|event|tls))/|^Cargo.toml$'
+readonly SQL_PATHS='^(sql|client/src|node/objects|proto|lib/(cel|event|tls))/|^Cargo.toml$'
 
 # The files changed since $CI_BASE, or else in the 24 hours up to the newest commit.
 changed_files() {

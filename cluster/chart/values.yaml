@@ -59,6 +59,9 @@ sql:
   replicas: 0
   # With TLS, a Secret with tls.crt and tls.key for RELEASE-sql.NAMESPACE.svc.
   tlsSecret: ""
+  # Either gives access to the bucket in the setting sql.copy.url, which the nodes need too.
+  secret: ""
+  serviceAccountName: ""
   resources: {}
 
 # Runners of rules, by any name:

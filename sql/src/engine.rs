@@ -17,7 +17,7 @@ use crate::json::{Function, Operators};
 use crate::limits::QueryLimits;
 use crate::memory::QueryMemory;
 use crate::settings::Settings;
-use crate::{dialect, functions, operators};
+use crate::{dialect, functions, operators, topic};
 
 /// The least memory for each thread of a query. With less, sorts fail where they could spill.
 const THREAD_MEMORY_MIB: usize = 64;
@@ -104,7 +104,9 @@ impl Engine {
             .with_max_spill_merge_fan_in(run_count.max(2))
             .with_max_temp_directory_size(u64::from(self.limits.query_disk_mib) << 20);
         let task = TaskContext::from(state).with_runtime(runtime.build_arc()?);
-        let plan = operators::limited(state.create_physical_plan(plan).await?)?;
+        let plan = topic::push_into_scans(state.optimize(plan)?)?;
+        let plan = state.query_planner().create_physical_plan(&plan, state).await?;
+        let plan = operators::limited(plan)?;
         Ok(execute_stream(plan, Arc::new(task))?)
     }
 }

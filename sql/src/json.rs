@@ -114,11 +114,7 @@ impl ScalarUDFImpl for Udf {
         if let [ColumnarValue::Array(all), ColumnarValue::Scalar(name)] = &args.args[..]
             && let (Function::GetText, Some(Some(name))) = (self.0, name.try_as_str())
         {
-            let mut texts = StringBuilder::with_capacity(all.len(), 16 * all.len());
-            for json in all.as_string::<i64>() {
-                texts.append_option(json.and_then(|json| text(json_field(json, name)?)));
-            }
-            return Ok(ColumnarValue::Array(Arc::new(texts.finish())));
+            return Ok(ColumnarValue::Array(Arc::new(field_texts(all.as_string(), name))));
         }
         let arrays = ColumnarValue::values_to_arrays(&args.args)?;
         let values = arrays[0].as_string::<i64>().iter();
@@ -145,6 +141,15 @@ impl ScalarUDFImpl for Udf {
             }
         }))
     }
+}
+
+/// `json->>name` for each.
+pub fn field_texts(all: &LargeStringArray, name: &str) -> StringArray {
+    let mut texts = StringBuilder::with_capacity(all.len(), 16 * all.len());
+    for json in all {
+        texts.append_option(json.and_then(|json| text(json_field(json, name)?)));
+    }
+    texts.finish()
 }
 
 fn parse<'a, T: serde::Deserialize<'a>>(json: &'a str) -> Result<T> {

@@ -34,6 +34,21 @@ pub const LOOKUPS_MAX: usize = 16;
 /// Partitions that each thread of a scan reads at once, so that it does not wait for the nodes.
 pub const FETCHES_MAX: usize = 4;
 
+/// A file of the columnar copy ends with the row group that reaches this size. It is one upload.
+pub const COPY_FILE_BYTES: usize = 32 << 20;
+/// What a scan fetches of one partition at once, but at least one row group.
+pub const COPY_BYTES_AHEAD: u64 = 2 << 20;
+/// After this, a scan asks the nodes again whether its files are valid.
+pub const COPY_VALID_FOR: Duration = Duration::from_secs(1);
+/// After this, a query reads the log instead.
+pub const COPY_READ_WITHIN: Duration = Duration::from_secs(5);
+pub const COPY_RETRY_AFTER: Duration = Duration::from_secs(10);
+/// How long a topic is copied with the login of a query that has read it.
+pub const COPY_FOLLOWS_FOR: Duration = Duration::from_secs(10 * 60);
+/// The pause between two rounds over a topic's partitions, and the least for each of them.
+pub const COPY_INTERVAL: Duration = Duration::from_secs(2);
+pub const COPY_INTERVAL_EACH: Duration = Duration::from_millis(10);
+
 /// What one query may use.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub struct QueryLimits {

@@ -1,4 +1,4 @@
-//! `quipu-sql`: SQL about a cluster's topics (docs/sql.md). It is a client, and keeps no state.
+//! `quipu-sql`: SQL about a cluster's topics (docs/sql.md). It is a client, and keeps only a cache.
 //!
 //! `server` (PostgreSQL's protocol) and `command` (`quipu sql`) each run statements in a `session`.
 //! There `dialect` rewrites a statement for DataFusion, `catalog` finds its tables, `engine` runs
@@ -53,7 +53,7 @@ struct Args {
     command: Command,
 }
 
-#[derive(clap::Args)]
+#[derive(Clone, clap::Args)]
 struct Cluster {
     /// Addresses of some nodes, separated by commas
     #[arg(long, global = true, env = "QUIPU_NODES", value_name = "HOST:PORT")]

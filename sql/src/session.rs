@@ -15,12 +15,14 @@ use crate::engine::Engine;
 use crate::error::{Result, SqlError, SqlState, not_supported};
 use crate::export::Export;
 use crate::settings::{DEFAULT_ISOLATION, ISOLATION, REPEATABLE_READ, Settings};
-use crate::topic::{Snapshot, Topics, Warning};
+use crate::topic::{CopyAccess, Snapshot, Topics, Warning};
 use crate::{dialect, rows};
 
 pub struct Session {
     pub engine: Arc<Engine>,
     pub client: Client,
+    /// Only a server's sessions have it.
+    pub copy: Option<CopyAccess>,
     pub settings: Settings,
     pub warning: Arc<Warning>,
     pub transaction: Option<Transaction>,
@@ -57,7 +59,8 @@ impl Session {
             }
         });
         let (initial, cursors, timers) = (settings.clone(), Vec::new(), Handle::current());
-        Self { engine, client, settings, warning, transaction: None, cursors, initial, timers }
+        let (copy, transaction) = (None, None);
+        Self { engine, client, copy, settings, warning, transaction, cursors, initial, timers }
     }
 
     pub fn snapshot(&self) -> Snapshot {
@@ -66,6 +69,7 @@ impl Session {
             warning: self.warning.clone(),
             time_zone: self.settings.time_zone().into(),
             pushes_down: self.settings.is_on("enable_pushdown"),
+            copy: self.copy.clone().filter(|_| self.settings.is_on("enable_copy")),
             topics: <_>::default(),
             earlier: (self.transaction.as_ref().map(|it| it.topics.clone()))
                 .filter(|_| self.settings.get(ISOLATION).is_ok_and(|it| it == REPEATABLE_READ)),

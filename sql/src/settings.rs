@@ -37,6 +37,7 @@ const SETTINGS: &[(&str, &str, Kind)] = &[
     ("client_min_messages", "notice", Kind::Ignored),
     ("default_table_access_method", "heap", Kind::Ignored),
     (DEFAULT_ISOLATION, "read committed", Kind::Isolation),
+    ("enable_copy", "on", Kind::Switch),
     ("enable_hashjoin", "on", Kind::Switch),
     ("enable_pushdown", "on", Kind::Switch),
     ("extra_float_digits", "1", Kind::Ignored),

@@ -1,13 +1,16 @@
 """One cluster with its SQL server, the flights, their airports, and a view of them."""
 
 import json
+import os
 
 import pytest
 
-from cluster import Cluster
-from servers import connect, port_of
+from cluster import Cluster, until
+from servers import connect, copy_folder, is_copied, port_of
 
 pytest_plugins = ["chromium"]
+# So that the small topics of the tests get a columnar copy.
+os.environ["QUIPU_SQL_COPY_EVENTS"] = "40"
 
 VIEW = """CREATE VIEW departures AS
     SELECT timestamp, key AS aircraft, data->>'carrier' AS carrier, data->>'origin' AS origin,
@@ -18,6 +21,7 @@ VIEW = """CREATE VIEW departures AS
 @pytest.fixture(scope="session")
 def cluster(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("cluster"), "--sql") as cluster:
+        cluster.quipu("cluster", "set", f"sql.copy.url={copy_folder(cluster)}")
         cluster.topic(6, "flights", events="indexed")
         cluster.topic(2, "airports")
         airports = [
@@ -31,6 +35,8 @@ def cluster(tmp_path_factory):
         ]:
             cluster.quipu("append", topic, "--cloudevents", "--key-path=.subject", input=events)
         cluster.quipu("sql", VIEW)
+        with connect(port_of(cluster)) as sql:
+            until(lambda: is_copied(sql, "flights"))
         yield cluster
 
 

@@ -31,6 +31,16 @@ def rows(connection, query, parameters=None):
     return connection.execute(query, parameters).fetchall()
 
 
+def copy_folder(cluster):
+    return cluster.folder / "copy"
+
+
+def is_copied(connection, topic):
+    """Whether a query reads all of a topic's rows from the columnar copy."""
+    [scan] = rows(connection, f'EXPLAIN ANALYZE SELECT * FROM "{topic}"')[-1]
+    return len(set(re.findall(r"(?:copied|output)_rows=([^,\]]+)", scan))) == 1
+
+
 @contextmanager
 def server(cluster, *flags):
     """Another `quipu-sql` with these flags. Yields its port and its process."""

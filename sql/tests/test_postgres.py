@@ -50,12 +50,27 @@ def answer(connection, query, binary=False):
 
 @pytest.mark.parametrize("query", QUERIES, ids=range(len(QUERIES)))
 def test_a_query_has_the_rows_of_postgres(sql, reference, query):
-    for zone, pushes_down, binary in ("UTC", "on", False), ("Asia/Kolkata", "off", True):
+    for zone, pushes_down, copies, binary in [
+        ("UTC", "on", "on", False),
+        ("UTC", "on", "off", False),
+        ("Asia/Kolkata", "off", "on", True),
+    ]:
         reference.execute(f"SET TIME ZONE '{zone}'")
         sql.execute(f"SET TIME ZONE '{zone}'; SET enable_pushdown = {pushes_down}")
+        sql.execute(f"SET enable_copy = {copies}")
         expected = answer(reference, query)
         assert expected[1]
-        assert answer(sql, query, binary) == expected, (query, zone)
+        assert answer(sql, query, binary) == expected, (query, zone, copies)
+
+
+@pytest.mark.parametrize("copies", ["on", "off"])
+def test_the_queries_have_those_rows_while_a_node_is_killed(cluster, sql, reference, copies):
+    reference.execute("SET TIME ZONE 'UTC'")
+    sql.execute(f"SET enable_copy = {copies}")
+    cluster.quipu("partition", "move-leader", "flights", 0, "--to", 2)
+    with cluster.killed(1):
+        for query in QUERIES:
+            assert answer(sql, query) == answer(reference, query), query
 
 
 @pytest.mark.parametrize("form", ["quoted", "text", "typed"])
@@ -63,8 +78,9 @@ def test_a_generated_query_has_the_rows_of_postgres(sql, reference, form):
     chance, wrong, answered = random.Random(f"{SEED} {form}"), [], 0
     for connection in sql, reference:
         connection.execute("SET TIME ZONE 'America/New_York'")
-    for _ in range(GENERATED):
+    for number in range(GENERATED):
         query = Query(chance, form)
+        sql.execute(f"SET enable_copy = {'on' if number % 2 else 'off'}")
         ours, theirs = (texts_of(it, query.sql, query.parameters) for it in (sql, reference))
         if isinstance(theirs, list):
             answered += 1

@@ -72,7 +72,9 @@ def assert_same(sql, query):
     expected = sorted(rows(sql, query))
     sql.execute("SET enable_pushdown = on")
     again = f"SEED={SEED} ROUNDS={ROUNDS} bash scripts/sql.sh test_pushdown.py"
-    assert sorted(rows(sql, query)) == expected, f"{query}\n{again}"
+    for copies in "off", "on":
+        sql.execute(f"SET enable_copy = {copies}")
+        assert sorted(rows(sql, query)) == expected, f"{query}\n{again}"
     return expected
 
 

@@ -14,12 +14,16 @@ spec:
       labels: {{- $labels | nindent 8 }}
     spec:
       {{- include "quipu.pod" . | nindent 6 }}
+      serviceAccountName: {{ .Values.sql.serviceAccountName | quote }}
       containers:
         - name: sql
           {{- include "quipu.container" . | nindent 10 }}
           command: [quipu-sql, serve, --listen, "0.0.0.0:5433"]
           readinessProbe: { tcpSocket: { port: 5433 } }
           resources: {{ toJson .Values.sql.resources }}
+          {{- with .Values.sql.secret }}
+          envFrom: [{ secretRef: { name: {{ quote . }} } }]
+          {{- end }}
           env: {{- include "quipu.clientEnv" . | nindent 12 }}
       {{- if .Values.tls.secret }}
             - { name: QUIPU_SQL_TLS_CERTIFICATE, value: /etc/quipu/sql/tls.crt }

@@ -171,10 +171,8 @@ impl<'a> Catalog<'a> {
     }
 
     fn add_topic(&self, name: &str, is_whole: bool) -> Result<()> {
-        self.register(
-            name,
-            Arc::new(TopicTable { snapshot: self.snapshot.clone(), name: name.into(), is_whole }),
-        )
+        let (snapshot, fields) = (self.snapshot.clone(), Vec::new());
+        self.register(name, Arc::new(TopicTable { snapshot, name: name.into(), is_whole, fields }))
     }
 
     fn register(&self, name: &str, table: Arc<dyn TableProvider>) -> Result<()> {

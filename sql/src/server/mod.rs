@@ -37,6 +37,7 @@ use crate::engine::Engine;
 use crate::error::{Result, SqlState};
 use crate::session::Session;
 use crate::settings::Settings;
+use crate::topic::{Copier, CopyAccess};
 use crate::{Cluster, limits};
 
 #[derive(clap::Args)]
@@ -58,11 +59,16 @@ pub struct ServeArgs {
     /// Connections at a time
     #[arg(long, env = "QUIPU_SQL_CONNECTIONS", value_name = "N", default_value_t = 100)]
     connections: u16,
+    /// The fewest events of a partition that get a file of the columnar copy
+    #[arg(long, env = "QUIPU_SQL_COPY_EVENTS", value_name = "N", default_value_t = 4_096)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    copy_events: u32,
 }
 
 struct Server {
     cluster: Cluster,
     engine: Arc<Engine>,
+    copier: Arc<Copier>,
     tls: Option<TlsAcceptor>,
     sessions: Semaphore,
     cancellations: Arc<ConnectionManager>,
@@ -93,8 +99,10 @@ pub async fn serve(args: ServeArgs, cluster: Cluster, engine: Arc<Engine>) -> an
     let sessions = Semaphore::new(args.connections.into());
     let sockets =
         Arc::new(Semaphore::new(sessions.available_permits() + limits::SPARE_CONNECTIONS));
+    let copier = Copier::start(cluster.clone(), args.copy_events.into())?;
     let server =
-        Arc::new(Server { cluster, engine, tls, sessions, cancellations, cancel_keys, stopping });
+        Server { cluster, engine, copier, tls, sessions, cancellations, cancel_keys, stopping };
+    let server = Arc::new(server);
     let _stops_sessions = server.stopping.clone().drop_guard();
     loop {
         let (permit, server) = (sockets.clone().acquire_owned().await?, server.clone());
@@ -196,7 +204,10 @@ impl Server {
                 None => login.password(&settings.user, secret),
             };
         }
-        Ok(Session::new(self.engine.clone(), self.cluster.connect(login).await?, settings))
+        let client = self.cluster.connect(login.clone()).await?;
+        let mut session = Session::new(self.engine.clone(), client, settings);
+        session.copy = Some(CopyAccess { copier: self.copier.clone(), login });
+        Ok(session)
     }
 }
 

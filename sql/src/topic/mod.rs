@@ -2,9 +2,12 @@
 //!
 //! - `pushdown` turns conditions into what the nodes can use, and `reader` reads by that.
 //! - `columns` makes rows of events, and `state` rows of their keys' states.
+//! - `copy` keeps older rows as Parquet, with the columns that `fields` gives the fields of `data`.
 //! - `scan` is their operator in a plan.
 
 mod columns;
+mod copy;
+mod fields;
 mod pushdown;
 mod reader;
 mod scan;
@@ -15,7 +18,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::{Result as PlanResult, project_schema};
 use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
@@ -26,6 +29,8 @@ use quipu_client::{Client, Position};
 use tokio::sync::OnceCell;
 
 pub use self::columns::OF_LOG;
+pub use self::copy::{Copier, CopyAccess};
+pub use self::fields::push_into_scans;
 use self::pushdown::Pushdown;
 use self::scan::{Rows, Scan};
 pub use self::state::StateFunction;
@@ -39,6 +44,7 @@ pub struct Snapshot {
     pub warning: Arc<Warning>,
     pub time_zone: Arc<str>,
     pub pushes_down: bool,
+    pub copy: Option<CopyAccess>,
     pub topics: Topics,
     /// Those of the transaction, if its statements must all have the same ends.
     pub earlier: Option<Arc<Topics>>,
@@ -57,12 +63,14 @@ pub struct Topic {
 #[derive(Debug, Default)]
 pub struct Warning(Mutex<Option<String>>);
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct TopicTable {
     pub snapshot: Arc<Snapshot>,
     pub name: String,
     /// Whether it has the columns [of the log](OF_LOG).
     pub is_whole: bool,
+    /// Further columns, for the fields of `data` that an optimized plan uses.
+    pub fields: Vec<Field>,
 }
 
 impl Snapshot {
@@ -117,7 +125,9 @@ impl Warning {
 impl TableProvider for TopicTable {
     fn schema(&self) -> SchemaRef {
         let schema = if self.is_whole { columns::whole_schema } else { columns::schema };
-        schema(&self.snapshot.time_zone)
+        let own = schema(&self.snapshot.time_zone);
+        let own = own.fields().iter().map(|field| Field::clone(field));
+        Arc::new(Schema::new(Vec::from_iter(own.chain(self.fields.iter().cloned()))))
     }
 
     fn table_type(&self) -> TableType {

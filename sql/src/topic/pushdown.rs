@@ -31,13 +31,12 @@ const EXACT_MAX: f64 = 1e15;
 pub struct Pushdown {
     pub partitions: Vec<u32>,
     pub offsets: Range<u64>,
-    /// An upper bound is only in the filter, because a late event can follow.
-    pub timestamp_ms_min: Option<i64>,
+    pub timestamps_ms: RangeInclusive<i64>,
     pub index: Option<(Index, Vec<String>)>,
     /// In CEL; empty if there is none.
     pub filter: String,
     /// The conditions that `filter` stands for.
-    filtered: Vec<String>,
+    pub filtered: Vec<Expr>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,8 +64,7 @@ impl Pushdown {
             let is_position = matches!(condition, Condition::Within("partition" | "offset", _));
             if !is_position && filter.len() + cel.len() < FILTER_BYTES_MAX {
                 filter = if filter.is_empty() { cel } else { format!("{filter} && {cel}") };
-                filtered
-                    .push(expr_to_sql(expr).map_or_else(|_| expr.to_string(), |it| it.to_string()));
+                filtered.push(expr.clone());
             }
             conditions.push(condition);
         }
@@ -78,16 +76,22 @@ impl Pushdown {
         };
         let (first, last) = all.bounds("offset");
         let [start, end] = [first, last.saturating_add(1)].map(|it| it.try_into().unwrap_or(0));
+        let (earliest, latest) = all.bounds("timestamp");
         let numbers = (0..).take(topic.description.partitions.len());
         Self {
             partitions: numbers.filter(|number| all.admits_partition(*number)).collect(),
             offsets: start..end,
-            timestamp_ms_min: Some(all.bounds("timestamp").0).filter(|ms| *ms > 0),
+            timestamps_ms: earliest..=latest,
             index: lookup(Index::Id, "events", "id", IDS_MAX)
                 .or_else(|| lookup(Index::Key, "keys", "key", KEYS_MAX)),
             filter,
             filtered,
         }
+    }
+
+    /// Where a read of the log can begin. It can't end early, because a late event can follow.
+    pub fn timestamp_ms_min(&self) -> Option<i64> {
+        Some(*self.timestamps_ms.start()).filter(|ms| *ms > 0)
     }
 }
 
@@ -101,13 +105,14 @@ impl fmt::Display for Pushdown {
             Range { start: start @ 1.., .. } => write!(f, ", offsets={start}..")?,
             _ => {}
         }
-        match (&self.index, self.timestamp_ms_min) {
+        match (&self.index, self.timestamp_ms_min()) {
             (Some((Index::Id, _)), _) => return f.write_str(", index=id"),
             (Some((Index::Key, _)), _) => return f.write_str(", index=key"),
             (None, Some(_)) => f.write_str(", index=timestamp")?,
             (None, None) => {}
         }
-        write!(f, ", node_filter=[{}]", self.filtered.join(", "))
+        let sql = |expr| expr_to_sql(expr).map_or_else(|_| expr.to_string(), |it| it.to_string());
+        write!(f, ", node_filter=[{}]", Vec::from_iter(self.filtered.iter().map(sql)).join(", "))
     }
 }
 

@@ -50,9 +50,11 @@ enum Step {
 }
 
 /// The records of each key come in their order.
-pub fn pages(scan: Arc<Scan>, partition: u32) -> impl Stream<Item = Result<Page>> {
-    let (stored, wanted) = (&scan.offsets[partition as usize], &scan.pushdown.offsets);
-    let offsets = stored.start.max(wanted.start)..stored.end.min(wanted.end);
+pub fn pages(
+    scan: Arc<Scan>,
+    partition: u32,
+    offsets: Range<u64>,
+) -> impl Stream<Item = Result<Page>> {
     let step = match scan.pushdown.index {
         Some((Index::Id, _)) => Step::FindIds,
         Some((Index::Key, _)) => Step::ReadKey { number: 0, after_version: 0 },
@@ -102,7 +104,12 @@ impl Reader {
             }
             Step::FindIds | Step::ReadKey { .. } => self.offsets.start = self.offsets.end,
             Step::SeekTime => {
-                if let Some(time) = scan.pushdown.timestamp_ms_min.map(Position::EventTime) {
+                // A search may read the log from its start, which no short range is worth.
+                let stored = &scan.offsets[self.partition as usize];
+                let is_long =
+                    self.offsets.end - self.offsets.start > (stored.end - stored.start) / 16;
+                let time = scan.pushdown.timestamp_ms_min().filter(|_| is_long);
+                if let Some(time) = time.map(Position::EventTime) {
                     let found =
                         scan.snapshot.client.list_offsets(&scan.topic, self.partition, time);
                     self.offsets.start = self.offsets.start.max(found.await?.offset);

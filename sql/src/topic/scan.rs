@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use datafusion::arrow::array::RecordBatch;
-use datafusion::arrow::datatypes::SchemaRef;
+use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion::catalog::Session;
 use datafusion::common::stats::Precision;
 use datafusion::common::tree_node::TreeNodeRecursion;
@@ -22,9 +22,11 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use quipu_client::EventReader;
 
+use super::copy::CopyScan;
+use super::fields::{self, DATA, FieldColumn};
 use super::{Pushdown, Snapshot, columns, reader, state};
 use crate::error::Result;
-use crate::limits;
+use crate::{json, limits};
 
 #[derive(Debug)]
 pub struct Scan {
@@ -35,6 +37,9 @@ pub struct Scan {
     pub pushdown: Pushdown,
     pub schema: SchemaRef,
     rows: Rows,
+    /// The columns that records give, from which those of fields are made.
+    record_schema: SchemaRef,
+    copy: Option<Arc<CopyScan>>,
     /// The streams that share the partitions.
     stream_count: usize,
     metrics: ExecutionPlanMetricsSet,
@@ -60,16 +65,41 @@ impl Scan {
     ) -> Result<Arc<dyn ExecutionPlan>> {
         let topic = snapshot.topic(name).await?;
         let pushdown = Pushdown::new(&topic, if snapshot.pushes_down { filters } else { &[] });
+        let metrics = ExecutionPlanMetricsSet::new();
+        let copied_rows = || MetricBuilder::new(&metrics).global_counter("copied_rows");
+        let copy = match rows {
+            Rows::Events => {
+                CopyScan::plan(session, (snapshot, &topic), (&pushdown, &schema), copied_rows)
+            }
+            Rows::States { .. } => None,
+        };
         Ok(DataSourceExec::from_data_source(Source(Arc::new(Self {
             snapshot: snapshot.clone(),
             topic: name.into(),
             offsets: topic.offsets(&snapshot.client).await?.clone(),
             stream_count: pushdown.partitions.len().clamp(1, session.config().target_partitions()),
             pushdown,
+            record_schema: record_schema(&schema),
             schema,
             rows,
-            metrics: ExecutionPlanMetricsSet::new(),
+            copy,
+            metrics,
         }))))
+    }
+
+    pub fn offsets_in(&self, partition: u32) -> Range<u64> {
+        let (stored, wanted) = (&self.offsets[partition as usize], &self.pushdown.offsets);
+        stored.start.max(wanted.start)..stored.end.min(wanted.end)
+    }
+
+    /// Reads from the log.
+    pub fn events(
+        self: Arc<Self>,
+        partition: u32,
+        offsets: Range<u64>,
+    ) -> BoxStream<'static, Result<RecordBatch>> {
+        let pages = reader::pages(self.clone(), partition, offsets);
+        pages.and_then(move |page| self.clone().batch(page)).boxed()
     }
 
     fn read(
@@ -77,17 +107,17 @@ impl Scan {
         partition: u32,
         task: &TaskContext,
     ) -> BoxStream<'static, Result<RecordBatch>> {
-        match self.rows {
-            Rows::States { at_ms } => state::batches(self, partition, at_ms, task).boxed(),
-            Rows::Events => reader::pages(self.clone(), partition)
-                .and_then(move |it| self.clone().batch(it))
-                .boxed(),
+        let offsets = self.offsets_in(partition);
+        match (self.rows, self.copy.clone()) {
+            (Rows::States { at_ms }, _) => state::batches(self, partition, at_ms, task).boxed(),
+            (Rows::Events, Some(copy)) => copy.read(self, partition, offsets),
+            (Rows::Events, None) => self.events(partition, offsets),
         }
     }
 
     async fn batch(self: Arc<Self>, page: reader::Page) -> Result<RecordBatch> {
         let records = page.records(&self)?;
-        let names = self.schema.fields().iter().map(|field| field.name().as_str());
+        let names = self.record_schema.fields().iter().map(|field| field.name().as_str());
         let (of_log, others): (Vec<_>, Vec<_>) = names.partition(|it| columns::OF_LOG.contains(it));
         let mut infos = Vec::new();
         if !of_log.is_empty() {
@@ -100,7 +130,7 @@ impl Scan {
             true => EventReader::default(),
             false => self.snapshot.client.view_reader(&self.topic, &records).await?,
         };
-        let mut rows = columns::Builder::new(&self.schema, &records, &infos);
+        let mut rows = columns::Builder::new(&self.record_schema, &records, &infos);
         for record in records {
             let event = reader.event_of_view(page.partition, record);
             rows.push(&event);
@@ -108,8 +138,16 @@ impl Scan {
                 self.snapshot.warning.note(&self.topic, page.partition, event.record.offset, why);
             }
         }
-        rows.finish()
+        fields::derive(&rows.finish()?, &self.schema)
     }
+}
+
+fn record_schema(schema: &Schema) -> SchemaRef {
+    let all = schema.fields().iter().map(|field| Field::clone(field));
+    let (of_data, mut others): (Vec<_>, Vec<_>) =
+        all.partition(|field| field.name() == DATA || FieldColumn::of(field.name()).is_some());
+    others.extend(of_data.first().map(|_| Field::new(DATA, json::JSON, true)));
+    Arc::new(Schema::new(others))
 }
 
 impl DataSource for Source {

@@ -138,7 +138,7 @@ async fn fold(
     memory: &MemoryReservation,
 ) -> Result<BTreeMap<Vec<u8>, State>> {
     let (mut states, mut bytes) = (BTreeMap::<_, State>::new(), 0);
-    let mut pages = pin!(reader::pages(scan.clone(), partition));
+    let mut pages = pin!(reader::pages(scan.clone(), partition, scan.offsets_in(partition)));
     while let Some(page) = pages.try_next().await? {
         let records = page.records(scan)?;
         let reader = scan.snapshot.client.view_reader(&scan.topic, &records).await?;
