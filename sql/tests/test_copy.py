@@ -198,7 +198,7 @@ def test_trims_new_paths_aborts_and_a_new_topic_hold_at_once(cluster, sql):
         wait_until_copied(fresh, topic)
         assert rows(fresh, f'SELECT count(id) FROM "{topic}"') == [(200,)]
     old = files(cluster, topic)
-    cluster.quipu("topic", "delete", topic, "--yes")
+    cluster.quipu("topic", "rm", topic, "--yes")
     cluster.topic(1, topic)
     with connect(port_of(cluster)) as fresh:
         fill(cluster, fresh, topic, 500)
@@ -225,7 +225,7 @@ def test_an_erasure_waits_for_the_store_and_queries_do_not(tmp_path):
         assert len(assert_same(sql, topic)) == 301
         cluster.quipu("cluster", "set", "erase.within.ms=1000")
         cluster.quipu("erase", topic, "--key", "ada", "--yes")
-        until(lambda: any("sql.copy.url" in it.read_text() for it in tmp_path.rglob("*.log")))
+        until(lambda: any(b"has lost" in it.read_bytes() for it in tmp_path.rglob("*.log")))
         assert not is_erased(cluster)
         (tmp_path / "away").rename(folder)
         until(lambda: is_erased(cluster))

@@ -108,8 +108,8 @@ pub fn push_into_scans(plan: LogicalPlan) -> PlanResult<LogicalPlan> {
 pub fn with_columns(expr: Expr, data: &str) -> PlanResult<Expr> {
     let column = |name: String| Expr::Column(Column::new_unqualified(name));
     let rewrite = |expr: Expr| {
-        if let Expr::Cast(Cast { expr: text, field }) | Expr::TryCast(TryCast { expr: text, field }) =
-            &expr
+        use Expr::{Cast as Strict, TryCast as Lenient};
+        if let Strict(Cast { expr: text, field }) | Lenient(TryCast { expr: text, field }) = &expr
             && let Some(name) = field_name(text, data)
             && let to @ (DataType::Float64 | DataType::Int32 | DataType::Int64) = field.data_type()
         {
