@@ -225,7 +225,7 @@ def test_an_erasure_waits_for_the_store_and_queries_do_not(tmp_path):
         assert len(assert_same(sql, topic)) == 301
         cluster.quipu("cluster", "set", "erase.within.ms=1000")
         cluster.quipu("erase", topic, "--key", "ada", "--yes")
-        until(lambda: any(b"has lost" in it.read_bytes() for it in tmp_path.rglob("*.log")))
+        until(lambda: "has lost" in str(cluster.lines("erasures")[0]["missing"]))
         assert not is_erased(cluster)
         (tmp_path / "away").rename(folder)
         until(lambda: is_erased(cluster))
