@@ -133,8 +133,11 @@ def compare(name, sql, reference, query, their_query=None):
     for _ in range(6 if "by type" in name else 22):
         found, our_ms = measure(sql, query)
         expected, their_ms = measure(reference, their_query or query)
-        # The files lack the log's last events, and may overlap for a moment.
-        assert expected and found == pytest.approx(expected, 0.01 if their_query else None), name
+        if their_query:
+            # The files lack the log's last events, so only the means are compared.
+            assert expected and found[2::3] == pytest.approx(expected[2::3], 0.01), name
+        else:
+            assert expected and found == pytest.approx(expected), name
         ours.append(our_ms)
         theirs.append(their_ms)
     medians = [statistics.median(times[1:]) for times in (ours, theirs)]
@@ -156,14 +159,16 @@ def main():
         load(cluster, reference, count)
         print(f"| {count:,} events | Quipu (first run) | PostgreSQL | ratio |\n|---|---|---|---|")
         write_copy(cluster, count)
+        with server(cluster) as (port, process), connect(port) as sql:
+            # Before the appends, whose merges would delete files that DuckDB has listed.
+            of_files = OF_FILES.format(copy_folder(cluster))
+            compare("by type, beside DuckDB", sql, duckdb.connect(), BY_TYPE, of_files)
         with appending(cluster), server(cluster) as (port, process), connect(port) as sql:
             for name, query in QUERIES.items():
                 compare(name, sql, reference, query)
-            of_files, query = OF_FILES.format(copy_folder(cluster)), BY_TYPE
-            compare("by type, beside DuckDB", sql, duckdb.connect(), query, of_files)
             print(f"| peak memory | {peak_mib(process)} MiB | | |")
             sql.execute("SET enable_copy = off")
-            compare("by type, without the copy", sql, reference, query)
+            compare("by type, without the copy", sql, reference, BY_TYPE)
 
 
 if __name__ == "__main__":
