@@ -76,7 +76,9 @@ library_packages() {
   local scratch=$1
   mkdir -p "$scratch/debian"
   echo 'Source: quipu' >"$scratch/debian/control"
-  (cd "$scratch" && DEB_HOST_ARCH=$architecture dpkg-shlibdeps -O deb/usr/bin/*) |
+  # The cross compiler has the libraries of another architecture.
+  (cd "$scratch" && DEB_HOST_ARCH=$architecture \
+    dpkg-shlibdeps -O "-l/usr/$machine-linux-gnu/lib" deb/usr/bin/*) |
     sed "s/^shlibs:Depends=//; s/:$architecture\|-$architecture-cross//g"
 }
 
