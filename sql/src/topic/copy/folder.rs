@@ -171,7 +171,7 @@ impl Objects {
         });
         let result = answer.await?;
         if let Err(error @ StoreError::Failed(_)) = &result {
-            tracing::warn!(url = self.url, %error, "the copy's store has failed; queries read the log");
+            tracing::warn!(url = self.url, %error, "the copy has failed; queries read the log");
             *self.unused_until.lock() = Instant::now() + limits::COPY_RETRY_AFTER;
         }
         Ok(result?)
