@@ -111,6 +111,9 @@ def test_the_flow_of_rules_has_rates_lag_and_counts(cluster, page):
             cluster.call("POST", "topics/purchases/events", {"total": 900}, type="order.placed")
             cells = page.get_by_role("row").filter(has_text="review").get_by_role("cell")
             expect(cells.nth(7)).to_have_text("1")
+            # Each rule commits by itself.
+            flow_now = partial(cluster.call, "GET", "groups/shop/rules")
+            until(lambda: all(rule["lag"] == 0 for rule in flow_now()["rules"]))
         finally:
             runner.kill()
     cluster.quipu("append", "payments", "--key", "order-1", input="{}\n{}\n")
