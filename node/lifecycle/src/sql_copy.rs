@@ -6,8 +6,9 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use node_core::ids::GroupId;
-use node_core::metadata::{MetadataState, TopicRecord};
+use node_core::metadata::{Configure, MetadataCommand, MetadataState, TopicRecord};
 use node_core::partition::KeyDigest;
+use node_core::settings::{Overrides, Scope};
 use node_objects::{PutMode, Store, StoreError, StoreResult};
 use node_partition::PartitionView;
 use node_runtime::limits;
@@ -22,10 +23,10 @@ const ROOT: &str = "quipu-sql";
 /// Deletes the files that must not be read any more.
 pub(super) struct Collector {
     lifecycle: Arc<Lifecycle>,
-    /// The stores that `sql.copy.url` names, or has named and that may still have files.
-    stores: BTreeMap<String, Store>,
-    /// The URL and the time of the last collection, unless that has failed.
-    collected: Option<(String, Instant)>,
+    /// The URL and the store in which this node has seen the marker.
+    marked: Option<(String, Store)>,
+    /// The cluster's settings and the time of the last collection, unless that has failed.
+    collected: Option<(Overrides, Instant)>,
 }
 
 /// When a file goes that has records on both sides of the log start.
@@ -113,57 +114,78 @@ fn is_compacted(topic: &TopicRecord, view: Option<&PartitionView>) -> bool {
 
 impl Collector {
     pub(super) fn new(lifecycle: &Arc<Lifecycle>) -> Self {
-        Self { lifecycle: lifecycle.clone(), stores: BTreeMap::new(), collected: None }
+        Self { lifecycle: lifecycle.clone(), marked: None, collected: None }
     }
 
     pub(super) async fn collect_if_due(&mut self) -> StoreResult<()> {
-        let metadata = self.lifecycle.host.metadata();
-        let is_recent = self.collected.as_ref().is_some_and(|(url, at)| {
-            metadata.settings().sql_copy().unwrap_or_default() == url
-                && at.elapsed() < limits::SQL_COPY_COLLECTION_INTERVAL
+        let is_recent = self.collected.as_ref().is_some_and(|(settings, at)| {
+            *settings == self.settings() && at.elapsed() < limits::SQL_COPY_COLLECTION_INTERVAL
         });
         if is_recent { Ok(()) } else { self.collect(PartlyTrimmed::Keep).await }
     }
 
     pub(super) async fn collect(&mut self, trimmed: PartlyTrimmed) -> StoreResult<()> {
         self.collected = None;
-        let metadata = self.lifecycle.host.metadata();
-        let current = metadata.settings().sql_copy();
-        let in_setting = |error| StoreError::Failed(format!("sql.copy.url: {error}"));
-        if let Some(url) = current {
-            self.collect_in(url, trimmed).await.map_err(in_setting)?;
+        let settings = self.settings();
+        self.marked.take_if(|(url, _)| settings.sql_copy() != Some(url));
+        if let Some(url) = settings.sql_copy() {
+            self.collect_in(url, trimmed).await.map_err(|it| explained("sql.copy.url", it))?;
         }
-        while let Some((url, store)) = self.stores.iter().find(|it| Some(&**it.0) != current) {
-            let url = url.clone();
-            let emptied = async { store.delete(&store.list(ROOT, Some).await?).await };
-            emptied.await.map_err(in_setting)?;
-            self.stores.remove(&url);
+        if let Some(url) = settings.previous_sql_copy() {
+            let advice = "sql.copy.previous.url (unset it if that place has no files)";
+            self.empty(url).await.map_err(|it| explained(advice, it))?;
+            self.forget_previous(settings.clone()).await;
         }
-        self.collected = Some((current.unwrap_or_default().to_owned(), Instant::now()));
+        self.collected = Some((settings, Instant::now()));
         Ok(())
+    }
+
+    fn settings(&self) -> Overrides {
+        self.lifecycle.host.metadata().settings().overrides(&Scope::Cluster)
+    }
+
+    async fn empty(&self, url: &str) -> StoreResult<()> {
+        let store = self.lifecycle.host.archive.connect(url).await?;
+        store.delete(&store.list(ROOT, Some).await?).await
+    }
+
+    /// If the proposal is lost, the next collection makes it again.
+    async fn forget_previous(&self, expected: Overrides) {
+        let overrides = expected.clone().without_previous_sql_copy();
+        let configure = Configure { scope: Scope::Cluster, expected, overrides };
+        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
+        drop(self.lifecycle.host.propose(MetadataCommand::Configure(configure), deadline).await);
     }
 
     async fn collect_in(&mut self, url: &str, trimmed: PartlyTrimmed) -> StoreResult<()> {
         let (host, marker) = (&self.lifecycle.host, self.lifecycle.marker());
-        let store = match self.stores.get(url) {
-            Some(store) => store.clone(),
+        let store = match &self.marked {
+            Some((_, store)) => store.clone(),
             None => host.archive.connect(url).await?,
         };
         let mut names = store.list(ROOT, Some).await?;
         if !names.contains(&marker) {
             // A share that is not mounted looks empty, but still has the files.
-            if self.stores.contains_key(url) {
+            if self.marked.is_some() {
                 let advice = "if you have deleted it, unset the setting and set it again";
                 return Err(StoreError::Failed(format!("{url} has lost {marker}; {advice}")));
             }
             store.put(&marker, Vec::new(), PutMode::Overwrite).await?;
         }
-        self.stores.insert(url.to_owned(), store.clone());
+        self.marked = Some((url.to_owned(), store.clone()));
         // AFTER the listing, so that the files of a new topic are not taken for a deleted one's.
         let bounds = self.lifecycle.bounds(&host.metadata());
         names.retain(|name| *name != marker && !is_valid(name, &bounds, trimmed));
         store.delete(&names).await
     }
+}
+
+/// Puts the name of a setting before the reason of an error.
+fn explained(setting: &str, error: StoreError) -> StoreError {
+    StoreError::Failed(match error {
+        StoreError::Failed(reason) => format!("{setting}: {reason}"),
+        other => format!("{setting}: {other}"),
+    })
 }
 
 /// A file is `PARTITION_FOLDER/ERASURE_ID/START_END_…`.

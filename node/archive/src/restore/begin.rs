@@ -203,7 +203,7 @@ impl Restorer<'_> {
                 Scope::Cluster => {
                     overrides = overrides
                         .with_object_store(own.settings().object_store())
-                        .with_sql_copy(own.settings().sql_copy());
+                        .with_sql_copies_of(&own.settings().overrides(scope));
                 }
                 Scope::Node(label) if own.node_by_label(*label).is_none() => continue,
                 Scope::Node(_) | Scope::Group(_) => {}

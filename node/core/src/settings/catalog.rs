@@ -130,6 +130,8 @@ pub(super) const SQL_ADDRESS: Definition = stored("sql.address", "", Address)
     .effect("The quipu-sql to which nodes pass the SQL of the console and the HTTP API.");
 pub(super) const SQL_COPY: Definition = stored("sql.copy.url", "", Store)
     .effect("The object store or directory in which quipu-sql keeps a columnar copy of topics.");
+pub(super) const SQL_COPY_PREVIOUS: Definition = stored("sql.copy.previous.url", "", Store)
+    .effect("The last value of sql.copy.url, until the nodes have deleted the copy there.");
 pub(super) const LATENCY_MODE: Definition =
     stored("latency.mode", "enforce", Word(&["enforce", "observe"]))
         .effect("Whether nodes hold bulk work back, or only report what they would do.");
@@ -168,6 +170,7 @@ pub(super) const CLUSTER: &[Definition] = &[
     SCHEMA_REGISTRY,
     SQL_ADDRESS,
     SQL_COPY,
+    SQL_COPY_PREVIOUS,
     LATENCY_MODE,
     ERASE_WITHIN,
     SCRUB_INTERVAL,

@@ -5,10 +5,12 @@
 //! setting or change its bounds without making replicas differ.
 //!
 //! - `definition`: types, validation and edits of one setting; `catalog`: all settings;
+//! - `sql_copy`: the place of SQL's columnar copy, and the one that it has left;
 //! - the settings of one topic are in [`topic_config`](crate::topic_config).
 
 mod catalog;
 mod definition;
+mod sql_copy;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +21,7 @@ use self::catalog::{
     AUTO_CREATE_TOPICS, BACKUP_INTERVAL, BACKUP_WINDOW, BALANCE, BALANCE_DEAD_AFTER, BALANCE_DELAY,
     CLUSTER, ERASE_WITHIN, GROUP, GROUP_HEARTBEAT_INTERVAL, GROUP_SESSION_TIMEOUT, LATENCY_MODE,
     NODE, OBJECT_STORE, OFFSETS_RETENTION, PARTITIONS, SCHEMA_REGISTRY, SCRUB_INTERVAL, SCRUB_RATE,
-    SQL_ADDRESS, SQL_COPY, TRANSACTION_TIMEOUT,
+    SQL_ADDRESS, SQL_COPY, SQL_COPY_PREVIOUS, TRANSACTION_TIMEOUT,
 };
 pub use self::catalog::{REMOVED_IN_KAFKA_4, TOPIC};
 pub use self::definition::{Definition, Edit, EditKind, Source, Values};
@@ -52,7 +54,9 @@ pub struct Settings(Arc<BTreeMap<Scope, Overrides>>);
 /// Whether a setting of the cluster says where records or credentials are sent.
 #[must_use]
 pub fn is_destination(name: &str) -> bool {
-    [OBJECT_STORE.name, SCHEMA_REGISTRY.name, SQL_ADDRESS.name, SQL_COPY.name].contains(&name)
+    [OBJECT_STORE, SCHEMA_REGISTRY, SQL_ADDRESS, SQL_COPY, SQL_COPY_PREVIOUS]
+        .iter()
+        .any(|it| it.name == name)
 }
 
 impl Overrides {
@@ -78,19 +82,6 @@ impl Overrides {
     #[must_use]
     pub fn object_store(&self) -> Option<&str> {
         self.get(OBJECT_STORE.name).filter(|url| !url.is_empty())
-    }
-
-    /// The URL of SQL's columnar copy that these settings of the cluster name.
-    #[must_use]
-    pub fn sql_copy(&self) -> Option<&str> {
-        self.get(SQL_COPY.name).filter(|url| !url.is_empty())
-    }
-
-    /// These settings of the cluster with another URL of SQL's columnar copy.
-    #[must_use]
-    pub fn with_sql_copy(mut self, url: Option<&str>) -> Overrides {
-        self.set(SQL_COPY.name, url.map(str::to_owned));
-        self
     }
 
     /// These settings of the cluster with another object store.
@@ -300,12 +291,6 @@ impl Settings {
         self.get(&Scope::Cluster, SQL_ADDRESS.name).filter(|address| !address.is_empty())
     }
 
-    /// The URL of SQL's columnar copy.
-    #[must_use]
-    pub fn sql_copy(&self) -> Option<&str> {
-        self.0.get(&Scope::Cluster)?.sql_copy()
-    }
-
     /// The session timeout of members with `group.protocol=consumer`, if the group sets one.
     #[must_use]
     pub fn group_session_timeout_ms(&self, group: &GroupName) -> Option<u32> {
@@ -379,7 +364,7 @@ impl Settings {
                           consumer.session.timeout.ms";
             return Err(ConfigError::Conflict { reason });
         }
-        Ok(next.overrides(scope))
+        next.overrides(scope).with_previous_sql_copy(&self.overrides(scope))
     }
 
     pub(crate) fn set(&mut self, scope: &Scope, overrides: Overrides) {

@@ -305,7 +305,9 @@ fn plan_scope(
     if overrides.has_transaction_timeout() && metadata.level() < FeatureLevel::TRANSACTION_LIMITS {
         return Err(ApiError::level_too_low(FeatureLevel::TRANSACTION_LIMITS));
     }
-    if overrides.sql_copy().is_some() && metadata.level() < FeatureLevel::SQL_COPY {
+    if overrides.sql_copy().or(overrides.previous_sql_copy()).is_some()
+        && metadata.level() < FeatureLevel::SQL_COPY
+    {
         return Err(ApiError::level_too_low(FeatureLevel::SQL_COPY));
     }
     if overrides.balances_replicas()
