@@ -98,10 +98,13 @@ def test_the_flow_of_rules_has_rates_lag_and_counts(cluster, page):
         cluster.topic(2, topic)
     shop = ROOT / "examples/shop"
     command = [BIN / "quipu", "run", shop / "rules.toml"]
+    page.goto(f"{cluster.urls[0]}/#/rules?group=shop")
+    expect(page.get_by_role("alert")).to_contain_text("UNKNOWN_TOPIC")
     with subprocess.Popen(command, cwd=cluster.folder, env=cluster.env) as runner:
         try:
             cluster.quipu("append", "purchases", "--key", "order-1", input="not json\n")
-            page.goto(f"{cluster.urls[0]}/#/rules")
+            expect(page.locator("h2")).to_have_text("Runners: 1")
+            link(page, "Rules")
             link(page, "shop")
             expect(page.locator("h2")).to_have_text("Runners: 1")
             flow = page.get_by_label("Flow")

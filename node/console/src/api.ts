@@ -1,6 +1,6 @@
 // Calls the node's public HTTP API with the user's login, which stays in this tab.
 
-import { errorOf, QuipuError } from "client/errors";
+import { AccessError, errorOf, QuipuError } from "client/errors";
 import { type Call, type ClientOptions, Transport } from "client/transport";
 import { useEffect, useState } from "preact/hooks";
 import { parseExactly } from "./json";
@@ -36,7 +36,8 @@ export interface Loading<T> {
 }
 
 /**
- * Loads data when `key` changes, after an error that may pass, and `againMs` after each answer.
+ * Loads data when `key` changes, after an error that may pass, and `againMs` after each answer,
+ * also after one that the topic or group does not exist yet.
  * Until the new data is there, it returns the old.
  */
 export function useLoad<T>(
@@ -56,7 +57,8 @@ export function useLoad<T>(
       if (ending.signal.aborted) return;
       setState(next);
       const mayPass = next.error instanceof QuipuError && next.error.problem.retriable;
-      const pause = mayPass ? 1_000 : next.error ? undefined : againMs;
+      // Each refused login or permission would be an entry of the audit log.
+      const pause = mayPass ? 1_000 : next.error instanceof AccessError ? undefined : againMs;
       if (pause !== undefined) timer = setTimeout(() => void run(next.data), pause);
     };
     void run();
