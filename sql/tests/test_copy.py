@@ -193,10 +193,9 @@ def test_trims_new_paths_aborts_and_a_new_topic_hold_at_once(cluster, sql):
     cluster.quipu("partition", "trim", topic, 0, "--before", 201, "--yes")
     assert len(assert_same(sql, topic)) == 200
     cluster.quipu("topic", "set", topic, "event.id.path=.n")
-    with connect(port_of(cluster)) as fresh:
-        assert rows(fresh, f'SELECT count(id) FROM "{topic}"') == [(200,)]
-        wait_until_copied(fresh, topic)
-        assert rows(fresh, f'SELECT count(id) FROM "{topic}"') == [(200,)]
+    assert both_answers(sql, f'SELECT count(id) FROM "{topic}"') == (["(200,)"], ["(200,)"])
+    wait_until_copied(sql, topic)
+    assert rows(sql, f'SELECT count(id) FROM "{topic}"') == [(200,)]
     old = files(cluster, topic)
     cluster.quipu("topic", "rm", topic, "--yes")
     cluster.topic(1, topic)
@@ -223,6 +222,7 @@ def test_an_erasure_waits_for_the_store_and_queries_do_not(tmp_path):
         fill(cluster, sql, topic)
         folder.rename(tmp_path / "away")
         assert len(assert_same(sql, topic)) == 301
+        cluster.quipu("cluster", "restart", 1)
         cluster.quipu("cluster", "set", "erase.within.ms=1000")
         cluster.quipu("erase", topic, "--key", "ada", "--yes")
         until(lambda: "has lost" in str(cluster.lines("erasures")[0]["missing"]))
@@ -235,6 +235,50 @@ def test_an_erasure_waits_for_the_store_and_queries_do_not(tmp_path):
         cluster.quipu("cluster", "set", "sql.copy.url=")
         until(lambda: not list(folder.rglob("*.parquet")))
         assert len(assert_same(sql, topic)) == 300
+
+
+def test_an_erasure_waits_for_the_previous_place_although_all_nodes_restart(tmp_path):
+    with Cluster(tmp_path, "--sql") as cluster:
+        folder, topic = copy_folder(cluster), cluster.topic(1)
+        cluster.quipu("cluster", "set", f"sql.copy.url={folder}", "erase.within.ms=1000")
+        cluster.quipu("append", topic, "--key", "ada", input=json.dumps({"n": MARK}))
+        with connect(port_of(cluster)) as sql:
+            fill(cluster, sql, topic)
+        folder.rename(tmp_path / "away")
+        cluster.quipu("cluster", "set", "sql.copy.url=")
+        cluster.quipu("cluster", "down")
+        cluster.quipu("cluster", "up")
+        cluster.quipu("erase", topic, "--key", "ada", "--yes")
+        until(lambda: "sql.copy.previous.url" in str(cluster.lines("erasures")[0]["missing"]))
+        assert not is_erased(cluster)
+        (tmp_path / "away").rename(folder)
+        until(lambda: is_erased(cluster))
+        assert not has_mark(cluster)
+        until(lambda: str(folder) not in cluster.quipu("cluster", "settings"))
+
+
+def test_a_place_must_be_writable_and_can_be_confirmed_after_it_was_emptied(tmp_path):
+    with Cluster(tmp_path, "--sql") as cluster, connect(port_of(cluster)) as sql:
+        folder, topic = copy_folder(cluster), cluster.topic(1)
+        with pytest.raises(AssertionError, match="sql.copy.url: the object store has failed"):
+            cluster.quipu("cluster", "set", f"sql.copy.url={tmp_path}/.quipu/cluster.json/copy")
+        cluster.quipu("cluster", "set", f"sql.copy.url={folder}")
+        shutil.rmtree(folder)
+        cluster.quipu("cluster", "set", f"sql.copy.url={folder}")
+        fill(cluster, sql, topic)
+
+
+def test_a_restored_cluster_does_not_take_the_copy_of_the_first(tmp_path):
+    folders, store = [tmp_path / it for it in ("first", "second")], tmp_path / "backup"
+    for folder in folders:
+        folder.mkdir()
+    with Cluster(folders[0]) as first, Cluster(folders[1]) as second:
+        first.quipu("cluster", "set", f"sql.copy.url={copy_folder(first)}", "num.partitions=77")
+        first.quipu("backup", "enable", store)
+        first.quipu("backup", "now")
+        second.quipu("restore", "--from", store, "--rehearse")
+        settings = second.quipu("cluster", "settings")
+        assert "77" in settings and str(copy_folder(first)) not in settings
 
 
 def test_data_directories_from_a_copy_have_other_records_at_the_same_offsets(tmp_path):

@@ -23,8 +23,6 @@ const ROOT: &str = "quipu-sql";
 /// Deletes the files that must not be read any more.
 pub(super) struct Collector {
     lifecycle: Arc<Lifecycle>,
-    /// The URL and the store in which this node has seen the marker.
-    marked: Option<(String, Store)>,
     /// The cluster's settings and the time of the last collection, unless that has failed.
     collected: Option<(Overrides, Instant)>,
 }
@@ -72,6 +70,13 @@ impl Lifecycle {
         }
     }
 
+    /// Writes the marker by which nodes and servers know that they see the copy's place. Only an
+    /// operator's change does that: a node can't tell a new place from one that is not mounted.
+    pub async fn mark_sql_copy(&self, url: &str) -> StoreResult<()> {
+        let store = self.host.archive.connect(url).await?;
+        store.put(&self.marker(), Vec::new(), PutMode::Overwrite).await.map(drop)
+    }
+
     fn partition_folder(&self, topic: &TopicRecord, number: u32) -> String {
         format!("{ROOT}/{}/{}/{number}", self.host.cluster_id(), topic.id)
     }
@@ -114,7 +119,7 @@ fn is_compacted(topic: &TopicRecord, view: Option<&PartitionView>) -> bool {
 
 impl Collector {
     pub(super) fn new(lifecycle: &Arc<Lifecycle>) -> Self {
-        Self { lifecycle: lifecycle.clone(), marked: None, collected: None }
+        Self { lifecycle: lifecycle.clone(), collected: None }
     }
 
     pub(super) async fn collect_if_due(&mut self) -> StoreResult<()> {
@@ -127,13 +132,13 @@ impl Collector {
     pub(super) async fn collect(&mut self, trimmed: PartlyTrimmed) -> StoreResult<()> {
         self.collected = None;
         let settings = self.settings();
-        self.marked.take_if(|(url, _)| settings.sql_copy() != Some(url));
         if let Some(url) = settings.sql_copy() {
-            self.collect_in(url, trimmed).await.map_err(|it| explained("sql.copy.url", it))?;
+            let setting = "sql.copy.url (set it again if you have emptied that place)";
+            self.collect_in(url, trimmed).await.map_err(|it| explained(setting, it))?;
         }
         if let Some(url) = settings.previous_sql_copy() {
-            let advice = "sql.copy.previous.url (unset it if that place has no files)";
-            self.empty(url).await.map_err(|it| explained(advice, it))?;
+            let setting = "sql.copy.previous.url (unset it if that place has no files)";
+            self.empty(url).await.map_err(|it| explained(setting, it))?;
             self.forget_previous(settings.clone()).await;
         }
         self.collected = Some((settings, Instant::now()));
@@ -144,9 +149,21 @@ impl Collector {
         self.lifecycle.host.metadata().settings().overrides(&Scope::Cluster)
     }
 
-    async fn empty(&self, url: &str) -> StoreResult<()> {
+    /// The store and its names, except the marker.
+    async fn list(&self, url: &str) -> StoreResult<(Store, Vec<String>)> {
         let store = self.lifecycle.host.archive.connect(url).await?;
-        store.delete(&store.list(ROOT, Some).await?).await
+        let (mut names, marker) = (store.list(ROOT, Some).await?, self.lifecycle.marker());
+        // A share that is not mounted looks empty, but still has the files.
+        if names.extract_if(.., |name| *name == marker).count() == 0 {
+            return Err(StoreError::Failed(format!("{url} has lost {marker}")));
+        }
+        Ok((store, names))
+    }
+
+    /// Leaves the marker, for the case that the place has become the current one again.
+    async fn empty(&self, url: &str) -> StoreResult<()> {
+        let (store, names) = self.list(url).await?;
+        store.delete(&names).await
     }
 
     /// If the proposal is lost, the next collection makes it again.
@@ -157,25 +174,11 @@ impl Collector {
         drop(self.lifecycle.host.propose(MetadataCommand::Configure(configure), deadline).await);
     }
 
-    async fn collect_in(&mut self, url: &str, trimmed: PartlyTrimmed) -> StoreResult<()> {
-        let (host, marker) = (&self.lifecycle.host, self.lifecycle.marker());
-        let store = match &self.marked {
-            Some((_, store)) => store.clone(),
-            None => host.archive.connect(url).await?,
-        };
-        let mut names = store.list(ROOT, Some).await?;
-        if !names.contains(&marker) {
-            // A share that is not mounted looks empty, but still has the files.
-            if self.marked.is_some() {
-                let advice = "if you have deleted it, unset the setting and set it again";
-                return Err(StoreError::Failed(format!("{url} has lost {marker}; {advice}")));
-            }
-            store.put(&marker, Vec::new(), PutMode::Overwrite).await?;
-        }
-        self.marked = Some((url.to_owned(), store.clone()));
+    async fn collect_in(&self, url: &str, trimmed: PartlyTrimmed) -> StoreResult<()> {
+        let (store, mut names) = self.list(url).await?;
         // AFTER the listing, so that the files of a new topic are not taken for a deleted one's.
-        let bounds = self.lifecycle.bounds(&host.metadata());
-        names.retain(|name| *name != marker && !is_valid(name, &bounds, trimmed));
+        let bounds = self.lifecycle.bounds(&self.lifecycle.host.metadata());
+        names.retain(|name| !is_valid(name, &bounds, trimmed));
         store.delete(&names).await
     }
 }

@@ -2,7 +2,7 @@
 //! setting until it is empty, so that no restart lets an erasure end before that.
 
 use super::catalog::{SQL_COPY, SQL_COPY_PREVIOUS};
-use super::{Overrides, Scope, Settings};
+use super::{Edit, EditKind, Overrides, Scope, Settings};
 use crate::topic_config::ConfigError;
 
 impl Overrides {
@@ -54,6 +54,15 @@ impl Overrides {
     }
 }
 
+impl Edit {
+    /// The URL that this edit gives SQL's columnar copy.
+    #[must_use]
+    pub fn sql_copy(&self) -> Option<&str> {
+        let is_set = self.name == SQL_COPY.name && self.kind == EditKind::Set;
+        Some(self.value.trim()).filter(|url| is_set && !url.is_empty())
+    }
+}
+
 impl Settings {
     /// The URL of SQL's columnar copy.
     #[must_use]
@@ -65,7 +74,6 @@ impl Settings {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::Edit;
 
     /// The current and the previous URL after each of these changes in turn.
     fn after(changes: &[&str]) -> Result<String, ConfigError> {

@@ -213,7 +213,16 @@ pub(crate) async fn alter_in(
     let mut deadline = Instant::now() + limits::CALL_WITHIN;
     loop {
         let metadata = formed_metadata(cluster_node, deadline).await?;
-        let Some(command) = plan(&metadata, owner, edits)? else { return Ok(()) };
+        let command = plan(&metadata, owner, edits)?;
+        // Also for the same value, with which an operator confirms a place that was emptied.
+        if let Some(url) = edits.iter().rev().find_map(Edit::sql_copy) {
+            let began = Instant::now();
+            cluster_node.lifecycle().mark_sql_copy(url).boxed().await.map_err(|why| {
+                ApiError::new(ErrorCode::InvalidConfig, format!("sql.copy.url: {why}"))
+            })?;
+            deadline += began.elapsed();
+        }
+        let Some(command) = command else { return Ok(()) };
         if let MetadataCommand::Configure(Configure { expected, overrides, .. }) = &command
             && overrides.object_store() != expected.object_store()
         {
