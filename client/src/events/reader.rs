@@ -139,11 +139,11 @@ impl Client {
 }
 
 impl EventReader {
-    /// The topic's paths by which it finds attributes. No stable API.
+    /// Finds attributes by these paths instead of the cached ones. No stable API.
     #[doc(hidden)]
     #[must_use]
-    pub fn mapping(&self) -> &Mapping {
-        &self.mapping
+    pub fn with_mapping(self, mapping: Arc<Mapping>) -> Self {
+        Self { mapping, ..self }
     }
 
     /// Returns the record's event, with its attributes, time and data.

@@ -25,6 +25,7 @@ use datafusion::logical_expr::{Expr, TableProviderFilterPushDown, TableType};
 use datafusion::physical_plan::ExecutionPlan;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use quipu_client::event::Mapping;
 use quipu_client::{Client, Position};
 use tokio::sync::OnceCell;
 
@@ -105,6 +106,11 @@ impl Topic {
         });
         self.offsets.get_or_try_init(|| each.buffered(limits::LOOKUPS_MAX).try_collect()).await
     }
+}
+
+/// The paths by which the attributes of a topic's events are found.
+fn mapping_of(topic: &quipu_client::Topic) -> Arc<Mapping> {
+    Arc::new(Mapping::of_settings(|name| topic.configs.get(name).map(String::as_str)))
 }
 
 impl Warning {

@@ -20,11 +20,11 @@ use datafusion::physical_plan::stream::RecordBatchStreamAdapter;
 use datafusion::physical_plan::{DisplayFormatType, ExecutionPlan, Partitioning};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
-use quipu_client::EventReader;
+use quipu_client::{EventReader, RecordView};
 
 use super::copy::CopyScan;
 use super::fields::{self, DATA, FieldColumn};
-use super::{Pushdown, Snapshot, columns, reader, state};
+use super::{Pushdown, Snapshot, columns, mapping_of, reader, state};
 use crate::error::Result;
 use crate::{json, limits};
 
@@ -92,6 +92,13 @@ impl Scan {
         stored.start.max(wanted.start)..stored.end.min(wanted.end)
     }
 
+    /// Reads by the settings that the topic had for this statement, as its copy is chosen by them.
+    pub async fn event_reader(&self, records: &[RecordView<'_>]) -> Result<EventReader> {
+        let topic = self.snapshot.topic(&self.topic).await?;
+        let reader = self.snapshot.client.view_reader(&self.topic, records).await?;
+        Ok(reader.with_mapping(mapping_of(&topic.description)))
+    }
+
     /// Reads from the log.
     pub fn events(
         self: Arc<Self>,
@@ -128,7 +135,7 @@ impl Scan {
         }
         let reader = match others.iter().all(|name| columns::OF_RECORD.contains(name)) {
             true => EventReader::default(),
-            false => self.snapshot.client.view_reader(&self.topic, &records).await?,
+            false => self.event_reader(&records).await?,
         };
         let mut rows = columns::Builder::new(&self.record_schema, &records, &infos);
         for record in records {

@@ -141,7 +141,7 @@ async fn fold(
     let mut pages = pin!(reader::pages(scan.clone(), partition, scan.offsets_in(partition)));
     while let Some(page) = pages.try_next().await? {
         let records = page.records(scan)?;
-        let reader = scan.snapshot.client.view_reader(&scan.topic, &records).await?;
+        let reader = scan.event_reader(&records).await?;
         for event in records.into_iter().map(|record| reader.event_of_view(partition, record)) {
             let Some(key) = event.record.key else { continue };
             let state = states.entry(key.to_vec()).or_default();

@@ -162,7 +162,7 @@ impl PartitionCopier<'_> {
         offsets: Range<u64>,
     ) -> Result<Option<Page>> {
         let reader = self.client.view_reader(&self.source.topic, &records).await?;
-        ensure!(*reader.mapping() == self.source.mapping, "the paths of attributes have changed");
+        let reader = reader.with_mapping(self.source.mapping.clone());
         let mut rows = columns::Builder::new(&columns::schema(&Arc::from("UTC")), &records, &[]);
         let (mut earliest, mut latest, mut warning) = (i64::MAX, i64::MIN, None);
         for record in records {

@@ -41,12 +41,12 @@ pub struct Folder {
 pub struct Source {
     pub topic: String,
     pub topic_id: String,
-    pub mapping: Mapping,
+    pub mapping: Arc<Mapping>,
 }
 
 impl Source {
     pub fn of(topic: &quipu_client::Topic) -> Self {
-        let mapping = Mapping::of_settings(|name| topic.configs.get(name).map(String::as_str));
+        let mapping = crate::topic::mapping_of(topic);
         Self { topic: topic.name.clone(), topic_id: topic.topic_id.clone(), mapping }
     }
 
