@@ -12,6 +12,7 @@ SELECT carrier, count(*) FROM departures GROUP BY 1 HAVING avg(delay) > 5 ORDER 
 SELECT origin, carrier, sum(delay) FROM departures GROUP BY ROLLUP (origin, carrier) ORDER BY 1, 2;
 SELECT origin, round(avg(delay)::numeric, 2), stddev(delay) FROM departures GROUP BY 1 ORDER BY 1;
 SELECT percentile_cont(0.9) WITHIN GROUP (ORDER BY delay) FROM departures;
+SELECT origin, percentile_cont(0.123456789) WITHIN GROUP (ORDER BY delay * 1000 + "offset" DESC) FILTER (WHERE delay > 5), regr_r2(1, delay) FROM (SELECT data->>'origin' AS origin, (data->>'dep_delay_min')::int AS delay, "offset" FROM flights) t WHERE delay IS NOT NULL GROUP BY 1 ORDER BY 1;
 SELECT string_agg(origin, ',' ORDER BY timestamp), array_agg(flight ORDER BY timestamp)
   FROM departures WHERE aircraft = 'N730MQ';
 SELECT date_trunc('day', timestamp), count(*) FROM flights GROUP BY 1 ORDER BY 1;
@@ -110,3 +111,5 @@ SELECT array_length('{}'::int[], 1), '2020-01-01 00:00:00.6'::timestamp(0), '202
 SELECT lag(partition, 1, 0.5) OVER (ORDER BY key) FROM airports ORDER BY key;
 SELECT greatest(timestamp, date '2014-01-01') FROM airports UNION SELECT date '2015-01-01' ORDER BY 1;
 SELECT every(flight > 0), round(variance(delay)::numeric, 3), to_char(max(timestamp), 'FMDay FMDD FMMonth yyyy-mm-dd Q') FROM departures;
+SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY delay) FROM (SELECT delay FROM departures ORDER BY timestamp) t;
+SELECT n = ANY (a), n > ANY (a), n <> ALL (a) FROM (VALUES (NULL::int, '{}'::int[]), (NULL, '{1}'), (2, '{}'), (2, NULL), (2, '{1,NULL}')) t (n, a);

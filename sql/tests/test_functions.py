@@ -16,7 +16,7 @@ CALLS = int(os.environ.get("CALLS", "12"))
 # result PostgreSQL defines only for a sorted array.
 KNOWN = re.compile(
     r"(min|max|greatest)\(.*'interval'|avg\(.*'int8'|\(\{\}\)\[|current_schemas|parse_ident"
-    r"|regr_r2|width_bucket.*\[\]"
+    r"|width_bucket.*\[\]"
 )
 NAMES = {"_int4": "int4[]", "_text": "text[]"}
 GENERIC = {"anyarray": "{}[]", "anycompatiblearray": "{}[]", "anyelement": "{}", "any": "{}"}

@@ -4,7 +4,9 @@ use datafusion::arrow::datatypes::{DataType, TimeUnit};
 use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{DFSchema, Result, not_impl_err};
 use datafusion::functions::expr_fn::nullif;
+use datafusion::functions_aggregate::array_agg::array_agg_udaf;
 use datafusion::functions_nested::expr_fn::{array_compact, array_remove_all, array_replace_all};
+use datafusion::logical_expr::expr::NullTreatment;
 use datafusion::logical_expr::expr::{AggregateFunction, Cast, ScalarFunction, WindowFunction};
 use datafusion::logical_expr::{Expr, ExprSchemable, cast, lit};
 
@@ -12,7 +14,7 @@ use super::constants::{self, text};
 use super::time_zone::zone_of;
 use super::times::is_span;
 use crate::functions::arguments::{Refused, at_least_zero, round_half_even, without};
-use crate::functions::{intervals, parsing, regexes, texts};
+use crate::functions::{intervals, parsing, percentiles, regexes, texts};
 
 /// DataFusion's sum of `bigint` wraps around. The cast of the exact sum to `bigint` fails instead.
 const EXACT_SUMMAND: DataType = DataType::Decimal128(20, 0);
@@ -110,6 +112,14 @@ pub fn aggregate(mut call: AggregateFunction, schema: &DFSchema) -> Expr {
         Some([DataType::Int64]) if name == "sum" => {
             args[0] = cast(std::mem::take(&mut args[0]), EXACT_SUMMAND);
             return cast(Expr::AggregateFunction(call), DataType::Int64);
+        }
+        Some([values, _]) if name == "percentile_cont" && values.is_numeric() => {
+            let fraction = args.remove(1);
+            args[0] = cast(std::mem::take(&mut args[0]), DataType::Float64);
+            let is_descending = call.params.order_by.pop().is_some_and(|sort| !sort.asc);
+            call.func = array_agg_udaf();
+            call.params.null_treatment = Some(NullTreatment::IgnoreNulls);
+            return percentiles::of_array(Expr::AggregateFunction(call), fraction, is_descending);
         }
         Some(types)
             if ["corr", "covar", "regr_", "stddev", "var"]

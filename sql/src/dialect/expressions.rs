@@ -138,7 +138,8 @@ fn any_or_all(expr: &mut Expr) -> Result<Option<Expr>> {
         }
         Expr::AnyOp { right, .. } => {
             let array = *right.clone();
-            expression("$1 OR any_of_none($2)", &[expr.clone(), array]).map(Some)
+            expression("($1 OR any_of_none($2)) AND NOT is_empty_array($2)", &[expr.clone(), array])
+                .map(Some)
         }
         Expr::AllOp { left, compare_op: BinaryOperator::NotEq, right } => {
             in_list(left, elements(right)?, true)
@@ -277,6 +278,12 @@ fn function(call: &Function, settings: &Settings) -> Result<Option<Expr>> {
         ("time_bucket" | "date_bin", [_, _, origin]) => {
             let cast = if text(origin).is_some() { "::timestamptz" } else { "" };
             expression(&format!("date_bin($1::interval, $2, $3{cast})"), &arguments)?
+        }
+        // DataFusion's is NULL for a horizontal line.
+        ("regr_r2", [_, _]) => {
+            let spread = Function { name: Ident::new("regr_sxx").into(), ..call.clone() };
+            let calls = [call.clone(), spread].map(Expr::Function);
+            expression("coalesce($1, CASE WHEN $2 > 0 THEN 1::float8 END)", &calls)?
         }
         ("date", [_]) => expression("$1::date", &arguments)?,
         ("set_config", [name, value, _]) if settings.ignores(constant(name)?) => {

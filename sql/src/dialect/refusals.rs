@@ -55,7 +55,9 @@ fn check_order(node: &LogicalPlan) -> PlanResult<()> {
     };
     let takes_order = |call: &Planned| match call.clone().unalias() {
         Planned::AggregateFunction(it) => {
-            it.params.order_by.is_empty() && !it.params.distinct && it.func.name().ends_with("_agg")
+            // PostgreSQL has no IGNORE NULLS: such a call collects the values of a percentile.
+            let has_no_order = it.params.distinct || it.params.null_treatment.is_some();
+            it.params.order_by.is_empty() && !has_no_order && it.func.name().ends_with("_agg")
         }
         Planned::WindowFunction(it) => {
             let frame = &it.params.window_frame;

@@ -79,11 +79,21 @@ pub fn round_half_even(number: Expr) -> Expr {
 
 /// NULL for an array with a NULL, and else false: what `ANY` is if no element matches.
 pub fn any_of_none() -> ScalarUDF {
+    of_array("any_of_none", |array| (!array.is_some_and(|it| has_null(&it))).then_some(false))
+}
+
+/// `ANY` is false for such an array, even if the other operand is NULL.
+pub fn is_empty_array() -> ScalarUDF {
+    of_array("is_empty_array", |array| Some(array.is_some_and(|it| it.is_empty())))
+}
+
+/// `test` gets `None` for NULL, and for a value that is no array.
+fn of_array(name: &str, test: fn(Option<ArrayRef>) -> Option<bool>) -> ScalarUDF {
     let signature = Signature::any(1, Volatility::Immutable);
-    Function::new("any_of_none", signature, DataType::Boolean, |arrays| {
+    Function::new(name, signature, DataType::Boolean, move |arrays| {
         let lists = arrays[0].as_list_opt::<i32>();
-        let each = (0..arrays[0].len()).map(|row| lists.is_some_and(|it| has_null(&it.value(row))));
-        Ok(BooleanArray::from_iter(each.map(|has_null| (!has_null).then_some(false))))
+        let at = |row| lists.filter(|it| it.is_valid(row)).map(|it| it.value(row));
+        Ok(BooleanArray::from_iter((0..arrays[0].len()).map(at).map(test)))
     })
     .into()
 }

@@ -3,6 +3,7 @@
 pub mod arguments;
 pub mod intervals;
 pub mod parsing;
+pub mod percentiles;
 pub mod regexes;
 mod sizes;
 pub mod texts;
@@ -34,6 +35,7 @@ pub fn register(state: &mut SessionState) -> Result<()> {
         texts::format(),
         parsing::like_escape(),
         arguments::any_of_none(),
+        arguments::is_empty_array(),
     ]) {
         state.register_udf(Arc::new(function))?;
     }
