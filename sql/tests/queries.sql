@@ -112,4 +112,5 @@ SELECT lag(partition, 1, 0.5) OVER (ORDER BY key) FROM airports ORDER BY key;
 SELECT greatest(timestamp, date '2014-01-01') FROM airports UNION SELECT date '2015-01-01' ORDER BY 1;
 SELECT every(flight > 0), round(variance(delay)::numeric, 3), to_char(max(timestamp), 'FMDay FMDD FMMonth yyyy-mm-dd Q') FROM departures;
 SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY delay) FROM (SELECT delay FROM departures ORDER BY timestamp) t;
-SELECT n = ANY (a), n > ANY (a), n <> ALL (a) FROM (VALUES (NULL::int, '{}'::int[]), (NULL, '{1}'), (2, '{}'), (2, NULL), (2, '{1,NULL}')) t (n, a);
+SELECT n = ANY (a), n > ANY (a), n <> ALL (a) FROM (VALUES (NULL::int, '{}'::int[]), (NULL, '{1}'::int[]), (2, '{}'::int[]), (2, NULL), (2, '{1,NULL}'::int[])) t (n, a);
+SELECT to_timestamp(77.57136148873101::float8), to_timestamp(-36.1340874922075::float8);

@@ -18,6 +18,8 @@ use crate::functions::{intervals, parsing, percentiles, regexes, texts};
 
 /// DataFusion's sum of `bigint` wraps around. The cast of the exact sum to `bigint` fails instead.
 const EXACT_SUMMAND: DataType = DataType::Decimal128(20, 0);
+/// PostgreSQL rounds a time after it has subtracted its own epoch, the year 2000.
+const EPOCH_SECONDS: i64 = 946_684_800;
 
 pub fn function(mut call: ScalarFunction, schema: &DFSchema) -> Result<Expr> {
     let Some(types) = types_of(&call.args, schema) else { return Ok(Expr::ScalarFunction(call)) };
@@ -57,10 +59,11 @@ pub fn function(mut call: ScalarFunction, schema: &DFSchema) -> Result<Expr> {
             return Ok(take(0) % take(1));
         }
         ("to_timestamp", [from]) if from.is_floating() => {
-            let micros = round_half_even(cast(take(0), DataType::Float64) * lit(1e6));
+            let seconds = cast(take(0), DataType::Float64) - lit(EPOCH_SECONDS as f64);
+            let micros = round_half_even(seconds * lit(1e6));
             let to = call.func.call(vec![lit(0.0)]).get_type(schema)?;
             let DataType::Timestamp(_, zone) = to else { return not_impl_err!("to_timestamp") };
-            let micros = cast(micros, DataType::Int64);
+            let micros = cast(micros, DataType::Int64) + lit(EPOCH_SECONDS * 1_000_000);
             return Ok(cast(micros, DataType::Timestamp(TimeUnit::Microsecond, zone)));
         }
         ("date_trunc", [_, from @ DataType::Timestamp(_, Some(_)), _]) => {
