@@ -90,6 +90,8 @@ def test_a_conflict_over_a_load_token_names_its_cause(cluster: Cluster) -> None:
         response = cluster.send("POST", path, 1, condition, node, load_token="1-1")
         assert problem(response) == (412, "KEY_VERSION_CONFLICT")
         assert cause in response.json()["detail"]
+    response = cluster.send("POST", path, 1, {"If-Match": '"0"'}, load_token="")
+    assert problem(response) == (400, "INVALID_ARGUMENT")
 
 
 def test_a_wrong_append_names_its_cause_and_stores_nothing(cluster):

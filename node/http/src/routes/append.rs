@@ -127,6 +127,9 @@ pub(super) async fn append_to_key(
 ) -> Reply<Response> {
     let topic = session.topic(Operation::Write, &path.topic).await?;
     let key = path.key(query.key_base64.as_deref())?;
+    if query.load_token.as_deref() == Some("") {
+        return Err(Problem::invalid("load_token: is empty; omit it if the read had none"));
+    }
     let (events, mut size) = (Events::of(&headers, &body)?, AppendSize::default());
     events.count(&mut size, key.len() + query.r#type.as_ref().map_or(0, String::len))?;
     let _memory = memory.reserve(&size)?;
