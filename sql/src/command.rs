@@ -33,8 +33,8 @@ pub async fn run(mut session: Session, sql: &str, as_json: bool) -> Result<()> {
         let timeout = session.timeout();
         let work = async {
             match session.run(statement).await? {
-                Outcome::Rows(batches) if as_json => print_json(batches).await?,
-                Outcome::Rows(batches) => print_tables(batches).await?,
+                Outcome::Rows(batches, _) if as_json => print_json(batches).await?,
+                Outcome::Rows(batches, _) => print_tables(batches).await?,
                 Outcome::Export(export, batches) => {
                     eprintln!("# COPY {}", copy(&export, batches, &session.warning).await?)
                 }

@@ -38,8 +38,8 @@ pub const FETCHES_MAX: usize = 4;
 pub const COPY_FILE_BYTES: usize = 32 << 20;
 /// What a scan fetches of one partition at once, but at least one row group.
 pub const COPY_BYTES_AHEAD: u64 = 2 << 20;
-/// After this, a scan asks the nodes again whether its files are valid.
-pub const COPY_VALID_FOR: Duration = Duration::from_secs(1);
+/// After this, a scan asks again whether its files are valid, and a cursor for erasures.
+pub const ROWS_VALID_FOR: Duration = Duration::from_secs(1);
 /// After this, a query reads the log instead.
 pub const COPY_READ_WITHIN: Duration = Duration::from_secs(5);
 pub const COPY_RETRY_AFTER: Duration = Duration::from_secs(10);

@@ -43,7 +43,7 @@ pub struct Transaction {
 }
 
 pub enum Outcome {
-    Rows(SendableRecordBatchStream),
+    Rows(SendableRecordBatchStream, Arc<Snapshot>),
     Export(Export, SendableRecordBatchStream),
     /// With the command's tag.
     Done(&'static str),
@@ -116,10 +116,14 @@ impl Session {
                 "ROLLBACK"
             }
             _ if let Err(error) = self.check_transaction() => return Err(error),
-            _ if returns_rows(&statement) => return self.query(statement).await.map(Outcome::Rows),
+            _ if returns_rows(&statement) => {
+                let (batches, snapshot) = self.query(statement).await?;
+                return Ok(Outcome::Rows(batches, snapshot));
+            }
             Statement::Copy { to: true, source, target, options, legacy_options, .. } => {
                 let export = Export::new(target, options, legacy_options)?;
-                return Ok(Outcome::Export(export, self.query(dialect::copied(source)?).await?));
+                let (batches, _) = self.query(dialect::copied(source)?).await?;
+                return Ok(Outcome::Export(export, batches));
             }
             Statement::StartTransaction { modes, .. } => {
                 self.begin(isolation_of(modes)?).map(|()| "BEGIN")?
@@ -140,10 +144,14 @@ impl Session {
         }))
     }
 
-    async fn query(&self, statement: Statement) -> Result<SendableRecordBatchStream> {
+    async fn query(
+        &self,
+        statement: Statement,
+    ) -> Result<(SendableRecordBatchStream, Arc<Snapshot>)> {
         let mut catalog = Catalog::new(self)?;
         let plan = catalog.plan(statement, 0).await?;
-        Ok(rows::of_plan(&plan, self.engine.execute(&catalog.state, &plan).await?))
+        let batches = self.engine.execute(&catalog.state, &plan).await?;
+        Ok((rows::of_plan(&plan, batches), catalog.snapshot))
     }
 
     fn begin(&mut self, isolation: Option<&str>) -> Result<()> {

@@ -157,17 +157,30 @@ def test_an_erased_value_is_in_no_result_at_once_and_in_no_file_at_the_end(clust
     assert len(assert_same(sql, topic)) == 300 - 34
 
 
-def test_an_open_cursor_obeys_a_later_erasure(cluster, sql):
-    # Far more than a cursor reads ahead.
+def test_a_running_statement_obeys_a_later_erasure(cluster, sql):
+    # Far more than a statement reads ahead.
     topic, value = cluster.topic(1), json.dumps("x" * 16_000)
     cluster.quipu("append", topic, input=f"{value}\n" * 6_000)
     cluster.quipu("append", topic, "--key", "ada", input=f'"{MARK}"\n' * 100)
     wait_until_copied(sql, topic)
-    with sql.transaction(), sql.cursor("slow") as cursor:
-        cursor.execute(f'SELECT key, data FROM "{topic}"').fetchone()
-        cluster.quipu("erase", topic, "--key", "ada", "--yes")
-        time.sleep(1)
-        assert [key for key, _ in cursor] == [None] * 5_999
+    found = sql.cursor().stream(f'SELECT key, data FROM "{topic}"')
+    next(found)
+    cluster.quipu("erase", topic, "--key", "ada", "--yes")
+    time.sleep(1)
+    assert [key for key, _ in found] == [None] * 5_999
+
+
+def test_an_erasure_ends_the_open_cursors_of_its_topic(cluster, sql):
+    topic, other = cluster.topic(1), cluster.topic(1)
+    cluster.quipu("append", topic, "--key", "ada", input=f'"{MARK}"\n' * 10)
+    sql.execute(f'DECLARE held CURSOR WITH HOLD FOR SELECT data FROM "{topic}" ORDER BY "offset"')
+    cluster.quipu("erase", other, "--key", "ada", "--yes")
+    time.sleep(1)
+    assert rows(sql, "FETCH 1 FROM held") == [(MARK,)]
+    cluster.quipu("erase", topic, "--key", "ada", "--yes")
+    time.sleep(1)
+    with pytest.raises(psycopg.errors.SerializationFailure, match="a key was erased"):
+        sql.execute("FETCH ALL FROM held")
 
 
 def test_the_copy_ends_before_a_value_that_lacks_its_schema(cluster, sql):

@@ -39,7 +39,7 @@ pub const SCHEMA: &str = "public";
 pub struct Catalog<'a> {
     pub state: SessionState,
     session: &'a Session,
-    snapshot: Arc<Snapshot>,
+    pub snapshot: Arc<Snapshot>,
     database: Arc<MemoryCatalogProvider>,
     tables: Arc<MemorySchemaProvider>,
     views: Option<Views>,

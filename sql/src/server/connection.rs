@@ -241,10 +241,10 @@ impl<'a> Connection<'a> {
             return Ok(Portal::Command(Box::new(statement)));
         }
         self.session.cursors = self.portals.keys().filter(|it| !it.is_empty()).cloned().collect();
-        let Outcome::Rows(batches) = self.session.run(statement).await? else {
+        let Outcome::Rows(batches, snapshot) = self.session.run(statement).await? else {
             return Ok(Portal::Empty);
         };
-        Ok(Portal::Rows(rows::fields(&batches.schema(), format)?, Rows::new(batches)))
+        Ok(Portal::Rows(rows::fields(&batches.schema(), format)?, Rows::new(batches, snapshot)))
     }
 
     async fn declare(&mut self, cursor: &Declare) -> Result<()> {
@@ -265,9 +265,12 @@ impl<'a> Connection<'a> {
             );
         }
         make_room(&mut self.portals, &name, limits::PORTALS_MAX, "open portals")?;
-        let portal = self.open(Statement::Query(query.clone()), &Format::UnifiedText).await?;
-        self.portals.insert(name.clone(), portal);
-        self.cursor(&name)?.is_held = is_held;
+        let mut portal = self.open(Statement::Query(query.clone()), &Format::UnifiedText).await?;
+        if let Portal::Rows(_, rows) = &mut portal {
+            rows.is_held = is_held;
+            rows.erasures.check().await?;
+        }
+        self.portals.insert(name, portal);
         Ok(())
     }
 
@@ -278,6 +281,9 @@ impl<'a> Connection<'a> {
         fields: &Fields,
         rows_max: usize,
     ) -> Result<usize> {
+        if rows_max < usize::MAX || rows.erasures.has_begun() {
+            rows.erasures.check().await?;
+        }
         let mut count = 0;
         while count < rows_max
             && let Some(batch) = rows.next(rows_max - count).await?

@@ -10,6 +10,7 @@ use futures::TryStreamExt;
 use pgwire::api::results::FieldInfo;
 
 use crate::error::{Result, not_supported};
+use crate::topic::{ErasureCheck, Snapshot};
 
 pub type Fields = Arc<Vec<FieldInfo>>;
 
@@ -29,6 +30,8 @@ pub struct Rows {
     pub schema: SchemaRef,
     /// Whether it is a cursor that outlives its transaction.
     pub is_held: bool,
+    /// Only rows that are taken in parts are checked.
+    pub erasures: ErasureCheck,
     /// `None` after the last one.
     batches: Option<Batches>,
     unsent: Option<RecordBatch>,
@@ -44,8 +47,9 @@ impl Portal {
 }
 
 impl Rows {
-    pub fn new(batches: Batches) -> Self {
-        Self { schema: batches.schema(), is_held: false, batches: Some(batches), unsent: None }
+    pub fn new(batches: Batches, snapshot: Arc<Snapshot>) -> Self {
+        let (schema, erasures) = (batches.schema(), ErasureCheck::new(snapshot));
+        Self { schema, is_held: false, erasures, batches: Some(batches), unsent: None }
     }
 
     pub async fn next(&mut self, rows_max: usize) -> Result<Option<RecordBatch>> {

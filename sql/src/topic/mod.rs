@@ -3,10 +3,11 @@
 //! - `pushdown` turns conditions into what the nodes can use, and `reader` reads by that.
 //! - `columns` makes rows of events, and `state` rows of their keys' states.
 //! - `copy` keeps older rows as Parquet, with the columns that `fields` gives the fields of `data`.
-//! - `scan` is their operator in a plan.
+//! - `scan` is their operator in a plan, and `erasures` ends the cursors that have read them.
 
 mod columns;
 mod copy;
+mod erasures;
 mod fields;
 mod pushdown;
 mod reader;
@@ -31,6 +32,7 @@ use tokio::sync::OnceCell;
 
 pub use self::columns::OF_LOG;
 pub use self::copy::{Copier, CopyAccess};
+pub use self::erasures::ErasureCheck;
 pub use self::fields::push_into_scans;
 use self::pushdown::Pushdown;
 use self::scan::{Rows, Scan};
@@ -89,6 +91,11 @@ impl Snapshot {
             return Err(SqlState::CONFLICT.error(format!("the topic {name} was created again")));
         }
         Ok(self.topics.lock().entry(name.into()).or_insert(topic).clone())
+    }
+
+    fn scanned_topics(&self) -> Vec<String> {
+        let topics = self.topics.lock();
+        topics.iter().filter(|(_, it)| it.offsets.initialized()).map(|it| it.0.clone()).collect()
     }
 }
 

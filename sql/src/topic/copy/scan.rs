@@ -175,7 +175,7 @@ impl PartitionScan {
     /// A long statement or a cursor must obey later erasures, trims and permissions too.
     async fn is_still_valid(&self, folder: &Folder, offset: u64) -> bool {
         let now = Instant::now();
-        if now < *self.checked.lock() + limits::COPY_VALID_FOR {
+        if now < *self.checked.lock() + limits::ROWS_VALID_FOR {
             return true;
         }
         let described = self.copy.source.describe(&self.scan.snapshot.client, self.partition).await;
