@@ -211,7 +211,8 @@ class Tools:
 
     def count(self) -> int:
         """Records that are committed."""
-        return int(self.ask("end").partition("end ")[2])
+        # The producers' threads print too.
+        return int(re.findall(r"end (\d+)$", self.ask("end"), re.M)[0])
 
     def wait_for(self, records: int) -> None:
         deadline = time.monotonic() + RUN_SECONDS_MAX
