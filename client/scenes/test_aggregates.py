@@ -5,6 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from operator import iadd
 
 import pytest
 import quipu
@@ -77,6 +78,72 @@ def test_a_decision_does_not_count_if_an_aggregate_that_it_only_reads_has_change
     assert seen == [0, 7] and seen_by_javascript == seen + ["RangeError"] * (result == "refuse")
     for topic in topics[1::2]:
         assert [event.data for event in client.read(topic)] == [7] * (result == "append")
+
+
+@pytest.mark.parametrize("how", ["execute", "decide"])
+def test_a_command_runs_again_each_time_that_its_topic_is_created_again(cluster, how):
+    client, seen = quipu.Client(cluster.urls), []
+    topics = [cluster.topic(1) for _ in range(2)]
+    balances = quipu.Repository(client, topics[0], 0, last_data)
+
+    def replace_topic(topic, balance):
+        cluster.quipu("topic", "rm", topic, "--yes")
+        client.append(cluster.topic(1, topic), NewEvent("t", balance), key="k")
+
+    def command(balance):
+        seen.append(balance)
+        if balance < 3:
+            replace_topic(topics[0], balance + 1)
+        return [NewEvent("t", -balance)]
+
+    def replace_when_asked():
+        for balance in (1, 2):
+            until(lambda balance=balance: client.load(topics[0], "asked").version == balance)
+            replace_topic(topics[1], balance + 1)
+            client.append(topics[0], NewEvent("t"), key="done")
+
+    for topic in topics:
+        client.append(topic, NewEvent("t", 1), key="k")
+    if how == "execute":
+        balances.execute("k", command)
+    else:
+        client.decide(lambda it: it.append(balances, "k", command(it.load(balances, "k"))))
+    with ThreadPoolExecutor() as threads:
+        replaced = threads.submit(replace_when_asked)
+        seen_by_javascript = javascript(
+            cluster,
+            f"""const [how, [signals, topic], seen] = ["{how}", {topics}, []];
+            const balances = new quipu.Repository(client, topic, () => 0, (_, it) => it.data);
+            async function command(balance) {{
+                if (seen.push(balance) < 3) {{
+                    await client.append(signals, {{ type: "t" }}, {{ key: "asked" }});
+                    while ((await client.load(signals, "done")).version < seen.length);
+                }}
+                return [{{ type: "t", data: -balance }}];
+            }}
+            const decide = async (it) =>
+                it.append(balances, "k", await command(await it.load(balances, "k")));
+            await (how === "execute" ? balances.execute("k", command) : client.decide(decide));
+            console.log(JSON.stringify(seen));""",
+        )
+        replaced.result()
+    assert seen == seen_by_javascript == [1, 2, 3]
+    for topic in topics:
+        assert [event.data for event in client.load(topic, "k").events] == [3, -3]
+
+
+def test_a_state_may_be_the_data_of_an_event_and_change_in_place(cluster):
+    client, topic = quipu.Client(cluster.urls, timeout=5), cluster.topic(1)
+    client.append(topic, [NewEvent("t", [number]) for number in (1, 2)], key="k")
+    lists = quipu.Repository(client, topic, [], lambda all, it: iadd(all or it.data, [0]))
+    assert client.decide(lambda it: [it.load(lists, key) for key in "kl"]) == [[1, 0, 0], []]
+    assert javascript(
+        cluster,
+        f"""const evolve = (all, it) => ((all ??= it.data).push(0), all);
+        const lists = new quipu.Repository(client, "{topic}", () => null, evolve);
+        const command = async (it) => [await it.load(lists, "k"), await it.load(lists, "l")];
+        console.log(JSON.stringify(await client.decide(command)));""",
+    ) == [[1, 0, 0], None]
 
 
 def test_a_repeated_decision_is_stored_once_and_the_ids_of_another_key_are_refused(cluster):

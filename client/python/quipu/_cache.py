@@ -50,3 +50,8 @@ class Cache:
 def digest(event: Json) -> str:
     identity = [event.get(name) for name in (*IDENTITY, "data", "data_base64")]
     return hashlib.sha256(json.dumps(identity, default=str).encode()).hexdigest()
+
+
+def identities(events: list[Json]) -> list[list[object]]:
+    """Without the data, which `evolve` may have changed as a part of the state."""
+    return [[event.get(name) for name in IDENTITY] for event in events]

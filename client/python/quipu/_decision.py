@@ -63,7 +63,10 @@ class Changes(Generic[C]):
     def _store(self) -> Steps[bool]:
         # Of a key that was loaded twice, the older version counts.
         versions: dict[tuple[str, bytes], int] = {}
-        for repository, (key, _, stored, _) in self._loads:
+        for repository, loaded in self._loads:
+            key, _, stored, _ = loaded
+            if stored.version:
+                yield from repository._check_last_event(loaded)
             place = (repository._topic, key_bytes(key))
             versions[place] = min(stored.version, versions.get(place, stored.version))
         events = {place: new for place, (_, new) in self._events.items()}

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from copy import deepcopy
 from typing import Generic, NamedTuple, TypeVar
 
-from ._cache import Cache, Known, digest
+from ._cache import Cache, Known, digest, identities
 from ._callbacks import refuse_unrun
 from ._calls import Key, Stored, append_after_load, describe_topic, key_bytes, load_stored
 from ._errors import ConflictError, DuplicateIdError, QuipuError, UnavailableError, client_problem
@@ -75,9 +75,10 @@ class Aggregates(Generic[C, S]):
             if not (events := self._events_of(decide, state)):
                 return loaded.stored.version
             try:
-                appended = yield from self._append(loaded, events)
-            except ConflictError:
-                if time.monotonic() >= deadline:
+                last = yield from self._check_last_event(loaded, unconfirmed=True)
+                appended = yield from self._append(loaded._replace(stored=last), events)
+            except QuipuError as error:
+                if not _needs_another_load(error) or time.monotonic() >= deadline:
                     raise
             else:
                 yield from self._check_stored(key, appended.events)
@@ -108,8 +109,7 @@ class Aggregates(Generic[C, S]):
         except QuipuError as error:
             if error.may_have_happened or isinstance(error, UnavailableError):
                 raise
-            must_reload = isinstance(error, ConflictError) or TOKEN_REFUSED in str(error)
-            if not must_reload and (yield from is_current()):
+            if not _needs_another_load(error) and (yield from is_current()):
                 raise
             return None
         yield from self._check_stored(key, appended.events)
@@ -190,7 +190,28 @@ class Aggregates(Generic[C, S]):
             if error.code != "OFFSET_OUT_OF_RANGE":
                 raise
             return False
-        return (current.events, current.version) == (loaded.stored.events, loaded.stored.version)
+        events, version, _ = loaded.stored
+        return (current.version, identities(current.events)) == (version, identities(events))
+
+    def _check_last_event(self, loaded: Loaded, *, unconfirmed: bool = False) -> Steps[Stored]:
+        """Reads the loaded version again, which a topic that was created again can have too."""
+        key, _, (events, version, _), _ = loaded
+        after = version - 1 if events else 0
+        try:
+            last = yield from load_stored(
+                self._client, self._topic, key, after, unconfirmed=unconfirmed
+            )
+        except QuipuError as error:
+            if error.code != "OFFSET_OUT_OF_RANGE":
+                raise
+            version = error.problem.get("version", version)
+        else:
+            if (last.version, identities(last.events)) == (version, identities(events[-1:])):
+                return last
+            version = last.version
+        problem = client_problem("KEY_VERSION_CONFLICT", f"the key {key!r} has changed")
+        name = key_bytes(key).decode(errors="replace")
+        raise ConflictError(problem | {"key": name, "version": version})
 
     def _events_of(self, decide: Decide[S], state: S) -> list[Json]:
         events = self._client._cloud_events(decide(state))
@@ -223,6 +244,10 @@ class Aggregates(Generic[C, S]):
             if len({it["offset"] for it in stored.events}.intersection(offsets)) == len(offsets):
                 return
         raise _only(len(placed) - len(duplicates), len(placed), [it.id for it in duplicates])
+
+
+def _needs_another_load(error: QuipuError) -> bool:
+    return isinstance(error, ConflictError) or TOKEN_REFUSED in str(error)
 
 
 def _only(appended: int, count: int, ids: list[str]) -> DuplicateIdError:

@@ -44,6 +44,12 @@ export function identityOf(event: EventJson): string {
   return stringifyJson([partition, offset, position, id, source, type, subject, time, data]);
 }
 
+/** Compares events without their data, which `evolve` may have changed as a part of the state. */
+export function areSame(some: EventJson[], others: EventJson[]): boolean {
+  const text = (events: EventJson[]) => events.map((it) => identityOf({ ...it, data: 0 })).join();
+  return text(some) === text(others);
+}
+
 export function textOf(json: unknown): string {
   return JSON.stringify(json, (_, value: unknown) =>
     typeof value === "bigint" ? `${value}n` : value,

@@ -117,6 +117,10 @@ export class Decision {
       const expectedVersion = loads[0] && Math.min(...loads.map((it) => it.version));
       return { topic, key, events, expectedVersion };
     });
+    const checks = changes.flatMap(({ repository, loads }) =>
+      loads.filter((it) => it.version).map((it) => repository.checkLastEvent(it)),
+    );
+    await Promise.all(checks);
     for (const { repository, events } of changes) await repository.refuseAnIdTwice(events);
     const appended = await this.#client.appendAtomic(parts);
     for (const [at, { repository, key }] of changes.entries()) {

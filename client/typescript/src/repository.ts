@@ -4,7 +4,7 @@
 // takes that event with all before it, and a restored topic has another one in its place or none.
 
 import { checkOptions } from "./arguments.js";
-import { Cache, copyOf, identityOf, type Known, textOf } from "./cache.js";
+import { areSame, Cache, copyOf, identityOf, type Known } from "./cache.js";
 import type { Client } from "./client.js";
 import { toBase64 } from "./encoding.js";
 import { ConflictError, DuplicateIdError, isGone, QuipuError, UnavailableError } from "./errors.js";
@@ -73,11 +73,12 @@ export class Repository<S, Data = unknown, E = Untyped> {
       const events = await this.#eventsOf(decide, state);
       if (events.length === 0) return loaded.version;
       try {
-        const appended = await this.append(loaded, events);
+        const { token } = await this.checkLastEvent(loaded, true);
+        const appended = await this.append({ ...loaded, token }, events);
         await this.checkStored(key, appended.events);
         return appended.version ?? loaded.version;
       } catch (error) {
-        if (!(error instanceof ConflictError) || performance.now() >= deadline) throw error;
+        if (!needsAnotherLoad(error) || performance.now() >= deadline) throw error;
       }
     }
   }
@@ -107,8 +108,7 @@ export class Repository<S, Data = unknown, E = Untyped> {
     } catch (error) {
       const isDefinite = error instanceof QuipuError && !error.mayHaveHappened;
       if (!isDefinite || error instanceof UnavailableError) throw error;
-      const mustReload = error instanceof ConflictError || error.message.includes(TOKEN_REFUSED);
-      if (!mustReload && (await isCurrent())) throw error;
+      if (!needsAnotherLoad(error) && (await isCurrent())) throw error;
       return undefined;
     }
     await this.checkStored(key, appended.events);
@@ -181,7 +181,18 @@ export class Repository<S, Data = unknown, E = Untyped> {
   /** @internal Whether a linearizable read finds the same events. */
   async isLoadedCurrent({ key, base, events, version }: Loaded<S>): Promise<boolean> {
     const current = await loadStored(this.#place(key), base ? base.version - 1 : 0).catch(ifGone);
-    return current?.version === version && textOf(current.events) === textOf(events);
+    return current?.version === version && areSame(current.events, events);
+  }
+
+  /** @internal Reads the loaded version again, which a topic that was created again can have too. */
+  async checkLastEvent({ key, events, version }: Loaded<S>, unconfirmed = false): Promise<Stored> {
+    const after = events.length ? version - 1 : 0;
+    const last = await loadStored(this.#place(key), after, unconfirmed).catch(ifGone);
+    if (last?.version === version && areSame(last.events, events.slice(-1))) return last;
+    const detail = `the key ${String(key)} has changed`;
+    const actual = { key: String(key), version: last?.version ?? version };
+    const code = "KEY_VERSION_CONFLICT";
+    throw new ConflictError({ code, detail, outcome: "definite", retriable: false, ...actual });
   }
 
   async #eventsOf(decide: Decide<S, New<E, Data>>, state: S): Promise<CloudEvent[]> {
@@ -234,4 +245,9 @@ function only(appended: number, count: number, id: unknown): DuplicateIdError {
     outcome: appended ? "unknown" : "definite",
     retriable: false,
   });
+}
+
+function needsAnotherLoad(error: unknown): boolean {
+  const isRefused = error instanceof QuipuError && error.message.includes(TOKEN_REFUSED);
+  return isRefused || error instanceof ConflictError;
 }
