@@ -104,10 +104,17 @@ def nodes_of(bench: subprocess.Popen[bytes]) -> list[str]:
     while time.monotonic() < deadline and bench.poll() is None:
         lists = Path(f"/proc/{bench.pid}/task").glob("*/children")
         children = [pid for file in lists for pid in file.read_text().split()]
-        if len(children) >= SERVERS:
-            return children
+        if len(nodes := [pid for pid in children if is_node(pid)]) == SERVERS:
+            return nodes
         time.sleep(0.05)
     raise Failed("quipu bench has started no nodes")
+
+
+def is_node(pid: str) -> bool:
+    """The benchmark also runs `quipud --help`."""
+    with contextlib.suppress(OSError):
+        return b"--node-id" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    return False
 
 
 def perf_events() -> list[str]:
