@@ -5,6 +5,7 @@
 //! only for a repeat of the whole command.
 
 use std::collections::BTreeSet;
+use std::mem::replace;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -61,9 +62,8 @@ impl<A: Aggregate> Repository<A> {
         mut decide: impl FnMut(&A) -> Result<Vec<E>, A::Error>,
     ) -> Done<u64, A> {
         let key = key.into();
+        let mut token = self.client.token_for(&self.topic, &key).await?;
         let mut loaded = self.load(key.clone(), Moment::Now).await?;
-        let partition = self.client.partition_of_key(&self.topic, &key).await;
-        let partition = partition.map_err(ReadError::from)?;
         let mut retries = Retries::new(&self.client);
         loop {
             let records = with_key(&key, decide(&loaded.state).map_err(RepositoryError::Refused)?);
@@ -71,13 +71,20 @@ impl<A: Aggregate> Repository<A> {
                 return Ok(loaded.version);
             }
             let expected = KeyVersion::new(key.clone(), loaded.version);
-            match self.append_command(partition, records, expected, None).await {
+            let partition = self.client.partition_of_key(&self.topic, &key).await;
+            let partition = partition.map_err(ReadError::from)?;
+            match self.append_command(partition, records, expected, token.clone()).await {
                 Err(RepositoryError::Append(AppendError::VersionConflict { .. }))
                     if retries.has_time() => {}
                 appended => return appended.map(|()| loaded.version),
             }
             retries.pause().await;
-            Box::pin(self.catch_up(&mut loaded)).await?;
+            let before = replace(&mut token, self.client.token_for(&self.topic, &key).await?);
+            if token == before {
+                Box::pin(self.catch_up(&mut loaded)).await?;
+            } else {
+                loaded = Box::pin(self.load(key.clone(), Moment::Now)).await?;
+            }
         }
     }
 
@@ -134,6 +141,17 @@ impl<A: Aggregate> Repository<A> {
 }
 
 impl Client {
+    /// Names the key's leader. Call it BEFORE a load: while the token stays the same, the topic
+    /// was not created again, which the key's version does not show.
+    pub(super) async fn token_for(
+        &self,
+        topic: &str,
+        key: &Bytes,
+    ) -> Result<Option<LoadToken>, ReadError> {
+        let none = ReadKeyOptions { after_version: u64::MAX, ..ReadKeyOptions::default() };
+        Ok(Box::pin(self.load_key(topic, key.clone(), none)).await?.1)
+    }
+
     /// Whether two of the records have the same id, in a topic with `ids=unique`.
     pub(super) async fn would_drop_one_of(
         &self,

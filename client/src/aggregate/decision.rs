@@ -13,7 +13,9 @@ use futures::future::try_join_all;
 use super::command::{Retries, correlate, with_key};
 use super::snapshot::version_of;
 use super::{Aggregate, Moment, Repository, RepositoryError};
-use crate::{AppendError, AppendRecord, AtomicAppend, Client, KeyVersion, ProduceRecord};
+use crate::{
+    AppendError, AppendRecord, AtomicAppend, Client, KeyVersion, LoadToken, ProduceRecord,
+};
 
 /// What a command of [`Client::decide`] has loaded, and wants to append. `E` is the error of all
 /// its aggregates.
@@ -29,6 +31,8 @@ pub struct Decision<E> {
 struct Changes {
     /// A key that was loaded twice is here twice.
     loads: Vec<(String, KeyVersion)>,
+    /// Of each load, from before it.
+    tokens: Vec<Option<LoadToken>>,
     records: Vec<(String, AppendRecord)>,
 }
 
@@ -107,8 +111,12 @@ impl<E> Decision<E> {
                 format!("load {:?} before you append to it", String::from_utf8_lossy(&key));
             return Err(AppendError::InvalidRecords(reason).into());
         }
+        let token = repository.client.token_for(&topic, &key).await?;
         let loaded = Box::pin(repository.load(key.clone(), Moment::Now)).await?;
-        self.with(|changes| changes.loads.push((topic, KeyVersion::new(key, loaded.version))));
+        self.with(|changes| {
+            changes.loads.push((topic, KeyVersion::new(key, loaded.version)));
+            changes.tokens.push(token);
+        });
         Ok(loaded.state)
     }
 
@@ -139,6 +147,7 @@ impl Changes {
         if self.loads.len() < 2 {
             return Ok(());
         }
+        self.check_topics(client).await?;
         let reads = self.loads.iter().map(|(topic, it)| version_of(client, topic, &it.key));
         let versions = try_join_all(Vec::from_iter(reads)).await?;
         match self.loads.into_iter().zip(versions).find(|((_, it), now)| it.version != *now) {
@@ -150,7 +159,20 @@ impl Changes {
         }
     }
 
+    /// Fails with a conflict if a topic may have been created again since its load.
+    async fn check_topics<E>(&self, client: &Client) -> Result<(), RepositoryError<E>> {
+        let reads = self.loads.iter().map(|(topic, it)| client.token_for(topic, &it.key));
+        let tokens = try_join_all(Vec::from_iter(reads)).await?;
+        match tokens.iter().zip(&self.tokens).position(|(now, before)| now != before) {
+            Some(at) => {
+                Err(AppendError::VersionConflict { actual: self.loads[at].1.clone() }.into())
+            }
+            None => Ok(()),
+        }
+    }
+
     async fn store<E>(mut self, client: &Client) -> Result<(), RepositoryError<E>> {
+        self.check_topics(client).await?;
         let event_count = self.records.len();
         let duplicate_ids = || RepositoryError::DuplicateIds { appended_count: 0, event_count };
         for topic in BTreeSet::from_iter(self.records.iter().map(|(topic, _)| topic)) {

@@ -1,11 +1,14 @@
 //! A decision over several aggregates counts only for states that were all current at once.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use quipu_client::testing::Scenario;
 use quipu_client::{
     Cause, Decision, Moment, NewEvent, NewTopic, ReadKeyOptions, Repository, RepositoryError,
 };
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 
 use crate::course_booking::{self, Course, SchoolError, SchoolEvent};
 use crate::start;
@@ -55,6 +58,40 @@ async fn a_change_between_two_loads_repeats_a_command_whatever_it_returns() {
         assert_eq!((decided.await, calls.load(SeqCst)), (Ok(7), 2), "{result}");
     }
     assert_eq!(school.students.load("ada", Moment::Now).await.unwrap().version, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_runs_again_each_time_that_its_topic_is_created_again() {
+    let (_node, school) = start().await;
+    let replace_topic = async |seats| {
+        let admin = school.client.admin();
+        admin.delete_topic("courses").await.unwrap();
+        let configs = [("keys".into(), "indexed".into())].into();
+        admin.create_topic(NewTopic { configs, ..NewTopic::new("courses", 1) }).await.unwrap();
+        school.open("rust", seats).await.unwrap();
+    };
+    for how in ["execute", "decide"] {
+        replace_topic(1).await;
+        let seen = Mutex::new(Vec::new());
+        let command = |course: &Course| {
+            seen.lock().unwrap().push(course.seats);
+            if course.seats < 3 {
+                block_in_place(|| Handle::current().block_on(replace_topic(course.seats + 1)));
+            }
+            vec![NewEvent::new("/", "noted")]
+        };
+        if how == "execute" {
+            school.courses.execute("rust", |course| Ok(command(course))).await.unwrap();
+        } else {
+            let decided = school.client.decide(async |decision: Decision<_>| {
+                let course = decision.load(&school.courses, "rust").await?;
+                decision.append(&school.courses, "rust", command(&course));
+                Ok(())
+            });
+            decided.await.unwrap();
+        }
+        assert_eq!(*seen.lock().unwrap(), [1, 2, 3], "{how}");
+    }
 }
 
 #[tokio::test]
