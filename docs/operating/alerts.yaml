@@ -32,7 +32,8 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B free; below disk-reserve-bytes appends fail"
 
       - alert: QuipuDiskFullInADay
-        expr: predict_linear(quipu_disk_free_bytes[6h], 86400) < 0
+        # The first minutes of a new node predict nothing.
+        expr: predict_linear(quipu_disk_free_bytes[6h], 86400) < 0 and quipu_disk_free_bytes offset 3h
         for: 30m
         labels: { severity: warning }
         annotations:

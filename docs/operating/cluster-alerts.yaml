@@ -3,7 +3,8 @@ groups:
   - name: quipu-cluster
     rules:
       - alert: QuipuHealthCritical
-        expr: max by (kind) (quipu_health_findings{severity="critical"})
+        # A cluster that was taken over refuses all appends.
+        expr: max by (kind) (quipu_health_findings{severity="critical"} or quipu_health_findings{kind="taken_over"})
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -11,7 +12,7 @@ groups:
 
       - alert: QuipuHealthWarning
         # Four kinds have alerts of their own below, which name the group or rule.
-        expr: max by (kind) (quipu_health_findings{severity="warning", kind!~"dead_letters|no_runner|deadline_overdue|circuit_open"})
+        expr: max by (kind) (quipu_health_findings{severity="warning", kind!~"taken_over|dead_letters|no_runner|deadline_overdue|circuit_open"})
         for: 5m
         labels: { severity: warning }
         annotations:

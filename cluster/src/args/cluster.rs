@@ -39,7 +39,7 @@ pub(crate) enum ClusterCommand {
     },
     /// Stop all nodes cleanly, and keep their data
     Down(DownArgs),
-    /// Form a cluster of new nodes that you have started; --nodes names all of them
+    /// Form a cluster of new nodes that you have started; --nodes names up to five
     Init,
     /// List problems; exit code 0 if there are none, or only advice
     Health {

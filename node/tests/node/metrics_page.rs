@@ -90,7 +90,7 @@ fn the_alert_rules_use_only_existing_metrics_and_error_codes() {
 }
 
 /// A promtool test on synthetic series: the majority alert fires with two of three nodes down or
-/// with all, and not with one.
+/// with all, and not with one. A disk's growth counts only after hours.
 const RULE_TESTS: &str = r#"
 rule_files: [alerts.yaml]
 evaluation_interval: 15s
@@ -120,6 +120,17 @@ tests:
           - exp_labels: { severity: critical }
             exp_annotations:
               summary: "no node reaches a majority of the nodes, so appends wait"
+  - interval: 1m
+    input_series:
+      - { series: 'quipu_disk_free_bytes{instance="a"}', values: "1000-1x240" }
+    alert_rule_test:
+      - { eval_time: 1h, alertname: QuipuDiskFullInADay, exp_alerts: [] }
+      - eval_time: 4h
+        alertname: QuipuDiskFullInADay
+        exp_alerts:
+          - exp_labels: { severity: warning, instance: a }
+            exp_annotations:
+              summary: "the disk of a will be full within a day at this rate"
 "#;
 
 #[test]

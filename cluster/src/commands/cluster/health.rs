@@ -39,7 +39,10 @@ pub(super) async fn run(global: &GlobalArgs, watch: bool) -> anyhow::Result<()> 
 }
 
 async fn fetch_health(admin: &Admin) -> anyhow::Result<Health> {
-    Ok(admin.cluster_health().await?)
+    let mut health = admin.cluster_health().await?;
+    // The nodes' verdict is that they can be restarted in turn, which such a cluster allows.
+    health.healthy &= health.findings.iter().all(|finding| finding.trouble != "taken_over");
+    Ok(health)
 }
 
 fn report(global: &GlobalArgs, health: &Health) -> anyhow::Result<()> {

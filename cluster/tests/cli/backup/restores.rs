@@ -44,6 +44,7 @@ fn a_rehearsal_leaves_its_source_alone_and_a_take_over_fences_it() {
     let append = words("append orders --key ada --expect-version 2");
     assert!(old.fail(&append, "other\n").contains("has taken over"));
     until(|| health(&old).contains("taken_over"));
+    assert!(health(&old).starts_with("not healthy"));
     assert!(old.fail(&["backup", "now"], "").contains("has taken over"));
     assert!(old.fail(&["backup", "enable", store.to_str().unwrap()], "").contains("--anew"));
     old.succeed(&["backup", "enable", "--anew"], "");
