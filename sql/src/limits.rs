@@ -38,6 +38,8 @@ pub const FETCHES_MAX: usize = 4;
 pub const COPY_FILE_BYTES: usize = 32 << 20;
 /// What a scan fetches of one partition at once, but at least one row group.
 pub const COPY_BYTES_AHEAD: u64 = 2 << 20;
+/// The threads that read and write a directory's files. Each keeps the memory of its buffers.
+pub const COPY_FILE_THREADS: usize = 4;
 /// After this, a scan asks again whether its files are valid, and a cursor for erasures.
 pub const ROWS_VALID_FOR: Duration = Duration::from_secs(1);
 /// After this, a query reads the log instead.

@@ -1,8 +1,6 @@
 """quipu-sql beside PostgreSQL with JSONB and indexes, on the same events (make bench-sql)."""
 
 import argparse
-import json
-import random
 import re
 import statistics
 import tempfile
@@ -10,7 +8,6 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import duckdb
@@ -19,8 +16,16 @@ import pytest
 from cluster import Cluster, until
 from servers import connect, copy_folder, postgres, rows, server
 
-START, DAYS = datetime(2013, 1, 1, tzinfo=UTC), 100
-CHUNK = 100_000
+RULE = "|---" * 4 + "|"
+CHUNK = 1_000_000
+# They span 100 days, and each key has 100 of them.
+EVENTS = """CREATE OR REPLACE TABLE chunk AS SELECT '1.0' AS specversion, '/' AS source,
+    strftime(epoch_ms(1356998400000 + 8640000000 * n // {all}), '%Y-%m-%dT%H:%M:%S.%gZ') AS time,
+    'k' || n % ({all} // 100) AS subject, 'e' || n AS id,
+    ['position', 'status', 'alarm'][1 + (hash(n) % 3)::int] AS type,
+    json_object('processor_id', hash(n + {all}) % 10, 'type', type,
+        'speed', hash(n + 2 * {all}) / 2 ** 64) AS data
+    FROM range({start}, {end}) AS numbers(n)"""
 VIEW = """CREATE VIEW events AS SELECT timestamp, (data->>'processor_id')::int AS processor_id,
     (data->>'speed')::float AS speed, data AS event FROM log"""
 ONE_DAY = """SELECT COUNT(*) AS count, AVG(speed) AS avg_speed FROM events e
@@ -38,32 +43,27 @@ QUERIES = {
 }
 
 
+def generate(cluster, topic, count, *flags):
+    """Appends `count` events, and yields a connection whose table `chunk` has each part of them."""
+    with duckdb.connect() as generator, tempfile.NamedTemporaryFile() as file:
+        for start in range(0, count, CHUNK):
+            generator.execute(EVENTS.format(start=start, end=min(start + CHUNK, count), all=count))
+            generator.execute(f"COPY chunk TO '{file.name}' (FORMAT json, USE_TMP_FILE false)")
+            keyed = ["--cloudevents", "--key-path=.subject"]
+            cluster.quipu("append", topic, *keyed, f"--file={file.name}", *flags)
+            yield generator
+
+
 def load(cluster, reference, count):
-    rng = random.Random(1)
     cluster.topic(6, "log", events="indexed")
     reference.execute(
         "CREATE TABLE log (timestamp timestamptz, key text, id text, type text, data jsonb)"
     )
-    for start in range(0, count, CHUNK):
-        lines = []
-        with reference.cursor().copy("COPY log FROM STDIN") as copy:
-            for number in range(start, min(start + CHUNK, count)):
-                at = START + timedelta(milliseconds=DAYS * 86_400_000 * number // count)
-                kind, key = rng.choice(["position", "status", "alarm"]), number % (count // 100)
-                event = {
-                    "time": at.isoformat(),
-                    "subject": f"k{key}",
-                    "id": f"e{number}",
-                    "type": kind,
-                }
-                data = {"processor_id": rng.randrange(10), "type": kind, "speed": rng.random()}
-                copy.write_row([*event.values(), json.dumps(data)])
-                lines.append(
-                    json.dumps(event | {"specversion": "1.0", "source": "/", "data": data})
-                )
-        cluster.quipu(
-            "append", "log", "--cloudevents", "--key-path=.subject", input="\n".join(lines)
-        )
+    table = cluster.folder / "chunk.csv"
+    for generator in generate(cluster, "log", count):
+        generator.execute(f"COPY (SELECT time, subject, id, type, data FROM chunk) TO '{table}'")
+        with reference.cursor().copy("COPY log FROM STDIN (FORMAT csv, HEADER)") as copy:
+            copy.write(table.read_bytes())
     for statement in (
         *(f"CREATE INDEX ON log ({it})" for it in ("timestamp", "key", "id")),
         "VACUUM ANALYZE",
@@ -74,7 +74,7 @@ def load(cluster, reference, count):
 
 
 @contextmanager
-def appending(cluster):
+def appending(cluster, topic):
     """Appends about 1,000 events a second, which no query's result has."""
     event = {"specversion": "1.0", "source": "/", "type": "~", "data": {"speed": 1}}
     stop = threading.Event()
@@ -84,7 +84,7 @@ def appending(cluster):
             now = time.time_ns()
             events = [event | {"id": f"{now}-{it}", "subject": f"new{it}"} for it in range(100)]
             batch = {"Content-Type": "application/cloudevents-batch+json"}
-            cluster.call("POST", "topics/log/events", events, batch)
+            cluster.call("POST", f"topics/{topic}/events", events, batch)
 
     with ThreadPoolExecutor() as pool:
         appended = pool.submit(append)
@@ -101,20 +101,22 @@ def peak_mib(process):
     )
 
 
-def write_copy(cluster, count):
+def write_copy(cluster, topic, count):
+    def files():
+        return [it for it in folder.rglob("*.parquet") if it.parents[2] not in others]
+
     def is_complete():
-        names = [(it.parent, it.name.split("_")) for it in folder.rglob("*.parquet")]
+        names = [(it.parent, it.name.split("_")) for it in files()]
         ends = dict(sorted((partition, int(name[1])) for partition, name in names))
         return sum(ends.values()) >= count - 6 * 4_096
 
     folder = copy_folder(cluster)
-    cluster.quipu("cluster", "set", f"sql.copy.url={folder}")
-    until(lambda: list(folder.rglob("in-use")))
+    others = {it.parents[2] for it in folder.rglob("*.parquet")}
     with server(cluster) as (port, process), connect(port) as sql:
         began = time.perf_counter()
-        rows(sql, "SELECT 1 FROM log LIMIT 1")
+        rows(sql, f"SELECT 1 FROM {topic} LIMIT 1")
         until(is_complete, 3_600)
-        size = sum(it.stat().st_size for it in folder.rglob("*.parquet")) // count
+        size = sum(it.stat().st_size for it in files()) // count
         seconds, peak = time.perf_counter() - began, peak_mib(process)
         print(f"| writing the copy | {seconds:.0f} s, {size} B an event, {peak} MiB | | |")
 
@@ -134,7 +136,7 @@ def compare(name, sql, reference, query, their_query=None):
         found, our_ms = measure(sql, query)
         expected, their_ms = measure(reference, their_query or query)
         if their_query:
-            # The files lack the log's last events, so only the means are compared.
+            # Their events are not all the same, so only the means are compared.
             assert expected and found[2::3] == pytest.approx(expected[2::3], 0.01), name
         else:
             assert expected and found == pytest.approx(expected), name
@@ -147,28 +149,55 @@ def compare(name, sql, reference, query, their_query=None):
     print(f"| {name} | {' | '.join(cells)} | {medians[0] / medians[1]:.2f} |", flush=True)
 
 
+def scale(cluster, count):
+    """Compares `log` with a topic of ten times as many events, each on a server of its own."""
+    # Without indexes and replicas, which a scan of the copy does not use, so that it fits a disk.
+    cluster.quipu("topic", "create", "large", "-p6", "-r1")
+    for _ in generate(cluster, "large", 10 * count, "--compression=zstd"):
+        pass
+    print(f"\n| {10 * count:,} events | Quipu (first run) | {count:,} events | ratio |\n{RULE}")
+    write_copy(cluster, "large", 10 * count)
+    with (
+        appending(cluster, "large"),
+        server(cluster) as (port, process),
+        server(cluster) as (small_port, small_process),
+        connect(port) as sql,
+        connect(small_port) as small,
+    ):
+        query = BY_TYPE.replace("FROM log", "FROM large")
+        assert sum(measure(sql, query)[0][1::3]) == 10 * count
+        compare("count and mean by type", sql, small, query, BY_TYPE)
+        peaks = [peak_mib(process), peak_mib(small_process)]
+        print(f"| peak memory | {peaks[0]} MiB | {peaks[1]} MiB | {peaks[0] / peaks[1]:.2f} |")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--events", type=int, default=10_000_000)
-    count = max(10_000, parser.parse_args().events)
+    parser.add_argument("--scale", action="store_true", help="also ten times as many events")
+    arguments = parser.parse_args()
+    count = max(10_000, arguments.events)
     with (
         tempfile.TemporaryDirectory() as folder,
         Cluster(Path(folder)) as cluster,
         postgres() as reference,
     ):
         load(cluster, reference, count)
-        print(f"| {count:,} events | Quipu (first run) | PostgreSQL | ratio |\n|---|---|---|---|")
-        write_copy(cluster, count)
+        print(f"| {count:,} events | Quipu (first run) | PostgreSQL | ratio |\n{RULE}")
+        cluster.quipu("cluster", "set", f"sql.copy.url={copy_folder(cluster)}")
+        write_copy(cluster, "log", count)
         with server(cluster) as (port, process), connect(port) as sql:
             # Before the appends, whose merges would delete files that DuckDB has listed.
             of_files = OF_FILES.format(copy_folder(cluster))
             compare("by type, beside DuckDB", sql, duckdb.connect(), BY_TYPE, of_files)
-        with appending(cluster), server(cluster) as (port, process), connect(port) as sql:
+        with appending(cluster, "log"), server(cluster) as (port, process), connect(port) as sql:
             for name, query in QUERIES.items():
                 compare(name, sql, reference, query)
             print(f"| peak memory | {peak_mib(process)} MiB | | |")
             sql.execute("SET enable_copy = off")
             compare("by type, without the copy", sql, reference, BY_TYPE)
+        if arguments.scale:
+            scale(cluster, count)
 
 
 if __name__ == "__main__":

@@ -15,11 +15,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use quipu_client::ConnectOptions;
-use tokio::runtime::Handle;
+use tokio::runtime::{Builder, Handle};
 
 use self::folder::Objects;
 pub use self::scan::CopyScan;
-use crate::Cluster;
+use crate::{Cluster, limits};
 
 /// What a server's sessions share.
 pub struct Copier {
@@ -47,10 +47,17 @@ pub struct CopyAccess {
 
 impl Copier {
     pub fn start(cluster: Cluster, length_min: u64) -> std::io::Result<Arc<Self>> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (requests, writes) = (Handle::current(), runtime.handle().clone());
-        let thread = std::thread::Builder::new().name("copier".into());
-        thread.spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let writes = runtime.handle().clone();
+        let of_requests = Builder::new_multi_thread()
+            .max_blocking_threads(limits::COPY_FILE_THREADS)
+            .enable_all()
+            .build()?;
+        let requests = of_requests.handle().clone();
+        std::thread::Builder::new().name("copier".into()).spawn(move || {
+            let _kept = of_requests;
+            runtime.block_on(std::future::pending::<()>());
+        })?;
         let (writing, objects, followed) = Default::default();
         Ok(Arc::new(Self { cluster, length_min, requests, writes, writing, objects, followed }))
     }
