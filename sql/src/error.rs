@@ -51,6 +51,7 @@ impl SqlState {
     pub const TOO_MANY_CONNECTIONS: Self = Self("53300");
     pub const LIMIT_EXCEEDED: Self = Self("54000");
     pub const CANCELED: Self = Self("57014");
+    pub const TERMINATED: Self = Self("57P01");
     pub const CLUSTER: Self = Self("58000");
     pub const IO: Self = Self("58030");
     pub const INTERNAL: Self = Self("XX000");

@@ -14,6 +14,7 @@ use crate::catalog::Catalog;
 use crate::engine::Engine;
 use crate::error::{Result, SqlError, SqlState, not_supported};
 use crate::export::Export;
+use crate::server::ServerSession;
 use crate::settings::{DEFAULT_ISOLATION, ISOLATION, REPEATABLE_READ, Settings};
 use crate::topic::{CopyAccess, Snapshot, Topics, Warning};
 use crate::{dialect, rows};
@@ -21,8 +22,9 @@ use crate::{dialect, rows};
 pub struct Session {
     pub engine: Arc<Engine>,
     pub client: Client,
-    /// Only a server's sessions have it.
+    /// Only a server's sessions have these two.
     pub copy: Option<CopyAccess>,
+    pub of_server: Option<ServerSession>,
     pub settings: Settings,
     pub warning: Arc<Warning>,
     pub transaction: Option<Transaction>,
@@ -59,8 +61,19 @@ impl Session {
             }
         });
         let (initial, cursors, timers) = (settings.clone(), Vec::new(), Handle::current());
-        let (copy, transaction) = (None, None);
-        Self { engine, client, copy, settings, warning, transaction, cursors, initial, timers }
+        let (copy, of_server, transaction) = (None, None, None);
+        Self {
+            engine,
+            client,
+            copy,
+            of_server,
+            settings,
+            warning,
+            transaction,
+            cursors,
+            initial,
+            timers,
+        }
     }
 
     pub fn snapshot(&self) -> Snapshot {

@@ -103,6 +103,11 @@ impl Settings {
         SETTINGS.iter().filter_map(|(name, ..)| Some((*name, self.get(name).ok()?)))
     }
 
+    /// A setting's name as `SHOW` prints it.
+    pub fn spelling(name: &str) -> Result<&'static str> {
+        Ok(find(name)?.0)
+    }
+
     pub fn is_on(&self, name: &str) -> bool {
         self.get(name).is_ok_and(|value| value == "on")
     }

@@ -114,3 +114,10 @@ SELECT every(flight > 0), round(variance(delay)::numeric, 3), to_char(max(timest
 SELECT percentile_cont(0.5) WITHIN GROUP (ORDER BY delay) FROM (SELECT delay FROM departures ORDER BY timestamp) t;
 SELECT n = ANY (a), n > ANY (a), n <> ALL (a) FROM (VALUES (NULL::int, '{}'::int[]), (NULL, '{1}'::int[]), (2, '{}'::int[]), (2, NULL), (2, '{1,NULL}'::int[])) t (n, a);
 SELECT to_timestamp(77.57136148873101::float8), to_timestamp(-36.1340874922075::float8);
+SELECT date_trunc('hour', timestamp 'epoch' + "offset" * interval '1 second'), count(*) FROM flights GROUP BY 1 ORDER BY 1;
+SELECT timestamptz 'epoch', 'EPOCH'::timestamp, n FROM GENERATE_SERIES(1, 2) AS t(n) ORDER BY 3;
+SELECT (SELECT count(*) FROM information_schema.columns c WHERE c.table_name = t.table_name) FROM information_schema.tables t WHERE table_name = 'flights';
+SELECT (SELECT nspname FROM pg_namespace n WHERE n.oid = c.relnamespace) FROM pg_class c WHERE relname = 'flights';
+SELECT (SELECT column_name::text FROM information_schema.columns c WHERE c.table_name = t.table_name AND udt_name = 'text' ORDER BY ordinal_position DESC LIMIT 1) FROM information_schema.tables t WHERE table_name IN ('flights', 'departures') ORDER BY table_name;
+SELECT ARRAY(SELECT attname::text FROM pg_attribute a WHERE a.attrelid = c.oid AND attnum > 7 ORDER BY 1) FROM pg_class c WHERE relname IN ('flights', 'departures') ORDER BY relname;
+SELECT max(indnatts) FROM pg_index WHERE indrelid = 'flights'::regclass;

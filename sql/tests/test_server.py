@@ -176,6 +176,32 @@ def test_a_query_can_be_cancelled(sql):
     assert "user request" in str(running.exception())
 
 
+@pytest.mark.parametrize(("signal", "state"), [("cancel", "57014"), ("terminate", "57P01")])
+def test_only_the_same_user_sees_a_session_and_can_end_its_query(cluster, sql, signal, state):
+    with connect(port_of(cluster)) as busy, ThreadPoolExecutor() as pool:
+        [(pid,)] = rows(busy, "SELECT pg_backend_pid()")
+        assert pid == busy.info.backend_pid
+        running = pool.submit(busy.execute, ENDLESS)
+        listed = f"FROM pg_stat_activity WHERE pid = '{pid}'"
+        until(lambda: rows(sql, f"SELECT state, query {listed}") == [("active", ENDLESS)])
+        with connect(port_of(cluster), user="bob") as other:
+            assert rows(other, f"SELECT pg_{signal}_backend({pid})") == [(False,)]
+            assert rows(other, f"SELECT query {listed}") == []
+        sql.execute(f"EXPLAIN SELECT pg_{signal}_backend({pid})")
+        assert not running.done()
+        assert rows(sql, f"SELECT pg_{signal}_backend(pid) {listed}") == [(True,)]
+        assert running.exception(60).sqlstate == state
+
+
+def test_names_and_units_can_have_the_spelling_of_tools(sql):
+    assert rows(sql, "SELECT count(*) FROM STATE('airports')") == [(2,)]
+    assert rows(sql, "SELECT time_bucket('1y', '2013-01-02'::timestamptz)::date::text") == [
+        ("2013-01-01",)
+    ]
+    shown = sql.execute("SHOW TRANSACTION ISOLATION LEVEL")
+    assert shown.description[0].name == "transaction_isolation"
+
+
 def spills(sql, query):
     return re.search(r"spill_count=[1-9]", str(rows(sql, f"EXPLAIN ANALYZE {query}")))
 

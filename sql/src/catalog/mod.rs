@@ -56,6 +56,9 @@ impl<'a> Catalog<'a> {
         let mut state = session.engine.state(&session.settings)?;
         state.register_catalog_list(Arc::new(databases));
         state.register_udtf("state", Arc::new(StateFunction(snapshot.clone())));
+        if let Some(own) = &session.of_server {
+            state.register_udf(Arc::new(own.pid_function()))?;
+        }
         Ok(Self { state, session, snapshot, database, tables, views: None })
     }
 

@@ -19,6 +19,7 @@ use super::DATABASE;
 use super::oids::{BUILT_IN, Oids};
 use crate::error::Result;
 use crate::functions::function;
+use crate::server::ServerSession;
 use crate::session::Session;
 use crate::{dialect, rows};
 
@@ -58,10 +59,10 @@ pub fn view(schema: &str, name: &str) -> Option<&'static Query> {
 }
 
 /// Adds the two schemas to `database`, with the facts about `tables` that [`view`]s read.
-/// Returns the functions that look tables up.
+/// Returns the functions that look tables and sessions up.
 pub async fn describe(
     tables: &dyn SchemaProvider,
-    Session { settings, cursors, .. }: &Session,
+    Session { settings, cursors, of_server, .. }: &Session,
     database: &MemoryCatalogProvider,
 ) -> Result<Vec<ScalarUDF>> {
     let oids = Oids::of_tables(tables.table_names());
@@ -92,6 +93,16 @@ pub async fn describe(
         (settings.all().map(|it| Some(it.0)), settings.all().map(|it| Some(it.1)));
     add("_settings", vec![("name", texts(names)), ("setting", texts(values))])?;
     add("_cursors", vec![("name", texts(cursors.iter().map(|name| Some(&**name))))])?;
+    let activities = Vec::from_iter(of_server.iter().flat_map(ServerSession::activities));
+    let states = activities.iter().map(|it| Some(if it.is_active { "active" } else { "idle" }));
+    add(
+        "_activity",
+        vec![
+            ("pid", numbers(activities.iter().map(|it| it.pid))),
+            ("state", texts(states)),
+            ("query", texts(activities.iter().map(|it| Some(&*it.query)))),
+        ],
+    )?;
     let fields = || columns.iter().map(|it| &it.2);
     add(
         "_columns",
@@ -110,7 +121,8 @@ pub async fn describe(
         let oids = arrays[0].as_primitive::<Int32Type>();
         Ok(StringArray::from_iter(oids.iter().map(|oid| queries.get(&oid?))))
     });
-    Ok(oids.functions().chain([view_query]).collect())
+    let signals = of_server.iter().flat_map(ServerSession::signal_functions);
+    Ok(oids.functions().chain([view_query]).chain(signals).collect())
 }
 
 fn numbers(values: impl Iterator<Item = i32>) -> ArrayRef {

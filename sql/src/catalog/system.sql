@@ -52,6 +52,9 @@ FROM pg_catalog._settings;
 
 CREATE VIEW pg_catalog.pg_cursors AS SELECT name FROM pg_catalog._cursors;
 
+CREATE VIEW pg_catalog.pg_stat_activity AS
+SELECT 'quipu' AS datname, pid, current_user AS usename, state, query FROM pg_catalog._activity;
+
 CREATE VIEW information_schema.schemata AS
 SELECT 'quipu' AS catalog_name, 'public' AS schema_name, 'postgres' AS schema_owner;
 

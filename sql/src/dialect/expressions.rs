@@ -269,7 +269,9 @@ fn function(call: &Function, settings: &Settings) -> Result<Option<Expr>> {
         ("time_bucket", [width, _]) => {
             // As in TimescaleDB, weeks begin on a Monday, and months on their first day.
             let width = width.to_string().to_lowercase();
-            let day = if width.contains("mon") || width.contains("year") { 1 } else { 3 };
+            let mut units = width.split(|it: char| !it.is_alphabetic());
+            let is_months = |unit: &str| ["mon", "y", "dec", "cent"].map(|it| unit.starts_with(it));
+            let day = if units.any(|unit| is_months(unit).contains(&true)) { 1 } else { 3 };
             expression(
                 &format!("date_bin($1::interval, $2, '2000-01-0{day}T00:00:00Z')"),
                 &arguments,

@@ -1,24 +1,24 @@
 //! Rewrites the queries by which psql, drivers and Grafana read the catalog.
 //!
-//! The rules of `datafusion-pg-catalog` turn some subqueries into NULL. That suits tables without
-//! defaults or constraints, but would falsify a query of events, which therefore never gets them.
+//! Some rules hold only for tables without defaults or constraints, so a query of events never
+//! gets them.
 
 use std::ops::ControlFlow;
-use std::sync::LazyLock;
 
 use datafusion::sql::sqlparser::ast::{
-    BinaryOperator, DataType, Expr, JoinOperator, ObjectName, ObjectNamePart, Query, Select,
-    SelectItem,
+    BinaryOperator, DataType, Expr, Function, FunctionArguments, JoinOperator, ObjectName,
+    ObjectNamePart, Query, Select, SelectItem,
 };
 use datafusion::sql::sqlparser::ast::{
     SetExpr, Statement, TableFactor, TableWithJoins, Value, VisitMut, VisitorMut,
     visit_expressions, visit_relations,
 };
 use datafusion_pg_catalog::pg_catalog::PG_CATALOG_TABLES;
-use datafusion_pg_catalog::sql::PostgresCompatibilityParser;
+use datafusion_pg_catalog::sql::rules::{self, SqlStatementRewriteRule};
 
 use super::expressions::arguments;
 use super::names::{name_columns, unqualified};
+use super::subqueries::{self, has_one_row};
 use super::{bind, expression, parser, replace};
 use crate::error::{Result, SqlError};
 
@@ -38,7 +38,14 @@ const EMPTY: [&str; 10] = [
 const FUNCTIONS: [&str; 5] =
     ["generate_series", "parse_ident", "pg_get_keywords", "string_to_array", "unnest"];
 
-const LOOKUPS: [&str; 4] = ["pg_get_viewdef", "to_regclass", "to_regproc", "to_regtype"];
+const LOOKUPS: [&str; 6] = [
+    "pg_cancel_backend",
+    "pg_get_viewdef",
+    "pg_terminate_backend",
+    "to_regclass",
+    "to_regproc",
+    "to_regtype",
+];
 /// Columns of `pg_type` that print as a function's name, and compare as its OID.
 const REGPROCS: [&str; 4] = ["typinput", "typoutput", "typreceive", "typsend"];
 /// What asyncpg asks about types with a recursive query. Here none is a domain or has fields.
@@ -52,8 +59,19 @@ const TYPE_TREE: &str = "
         JOIN pg_catalog.pg_type t ON t.oid IN (wanted.oid, wanted.typelem)
     WHERE wanted.oid = ANY($1) ORDER BY depth DESC";
 
-static RULES: LazyLock<PostgresCompatibilityParser> =
-    LazyLock::new(PostgresCompatibilityParser::new);
+/// Without the crate's rules for casts to OIDs, and for subqueries, which it would make NULL.
+const RULES: [&dyn SqlStatementRewriteRule; 10] = [
+    &rules::AliasDuplicatedProjectionRewrite,
+    &rules::ResolveUnqualifiedIdentifier,
+    &rules::RewriteArrayAnyAllOperation,
+    &rules::PrependUnqualifiedPgTableName,
+    &rules::StripCallableQualifier,
+    &rules::FixArrayLiteral,
+    &rules::CurrentUserVariableToSessionUserFunctionCall,
+    &rules::StripCollate,
+    &rules::RewritePgCatalogOperator,
+    &rules::FixVersionColumnName,
+];
 
 struct Rewriter;
 
@@ -76,7 +94,10 @@ pub fn rewrite(mut statement: Statement) -> Result<Statement> {
     if !has_system || has_other {
         return Ok(statement);
     }
-    statement.visit(&mut Rewriter).break_value().map_or_else(|| Ok(RULES.rewrite(statement)), Err)
+    if let ControlFlow::Break(error) = statement.visit(&mut Rewriter) {
+        return Err(error);
+    }
+    Ok(RULES.iter().fold(statement, |statement, rule| rule.rewrite(statement)))
 }
 
 /// Whether it has something like `'t'::regclass`, which needs the catalog without reading it.
@@ -118,7 +139,7 @@ fn is_system(name: &ObjectName) -> bool {
         }),
         _ => PG_CATALOG_TABLES
             .iter()
-            .chain(&["pg_cursors", "pg_indexes"])
+            .chain(&["pg_cursors", "pg_indexes", "pg_stat_activity"])
             .any(|it| *it == unqualified(name)),
     }
 }
@@ -155,16 +176,10 @@ impl VisitorMut for Rewriter {
 
 /// A query with the same columns, if `select` reads a table that is always empty.
 fn without_rows(select: &Select) -> Option<Select> {
-    if !reads_empty_table(select) {
+    if !reads_empty_table(select) || has_one_row(select) {
         return None;
     }
     let columns = select.projection.iter().map(|item| match item {
-        // An aggregate has a row all the same.
-        SelectItem::ExprWithAlias { expr: Expr::Function(call), .. }
-            if unqualified(&call.name) == "count" =>
-        {
-            None
-        }
         SelectItem::ExprWithAlias { alias, .. }
         | SelectItem::UnnamedExpr(Expr::Identifier(alias)) => Some(alias),
         SelectItem::UnnamedExpr(Expr::CompoundIdentifier(names)) => names.last(),
@@ -236,8 +251,14 @@ fn simplified(expr: &Expr) -> Option<Result<Expr>> {
             expression("false", &[])
         }
         Expr::Subquery(_) if is_absent(expr) => expression("NULL", &[]),
+        Expr::Subquery(query) => subqueries::first_value(query)?,
+        Expr::Function(Function { args: FunctionArguments::Subquery(query), .. }) => {
+            match query.body.as_select().is_some_and(reads_empty_table) {
+                true => expression("ARRAY[]::text[]", &[]),
+                false => subqueries::array(query)?,
+            }
+        }
         Expr::Function(call) => match &*unqualified(&call.name) {
-            "array" => expression("ARRAY[]::text[]", &[]),
             "array_to_string" if call.args.to_string().contains("reloptions") => {
                 expression("''", &[])
             }

@@ -1,7 +1,7 @@
 //! Parses PostgreSQL's SQL, and rewrites what DataFusion lacks or would understand differently.
 //!
 //! - On the syntax tree work `expressions`, `names`, `refusals` and `size`, and for queries of the
-//!   catalog `introspection`.
+//!   catalog `introspection` and `subqueries`.
 //! - During planning work `unions` and `typed`, which applies `constants`, `operators` and `calls`.
 //! - On the plan work `types`, `times` and `time_zone`.
 
@@ -13,6 +13,7 @@ mod names;
 mod operators;
 mod refusals;
 mod size;
+mod subqueries;
 mod time_zone;
 mod times;
 mod typed;
@@ -67,7 +68,7 @@ pub fn parse(sql: &str) -> Result<Vec<Statement>> {
 pub fn rewrite(mut statement: Statement, settings: &Settings) -> Result<Statement> {
     if let Statement::ShowVariable { variable } = &statement {
         let name = Vec::from_iter(variable.iter().map(|word| word.value.to_lowercase())).join(" ");
-        let value = string(settings.get(&name)?);
+        let (value, name) = (string(settings.get(&name)?), Settings::spelling(&name)?);
         statement =
             parser(&format!("SELECT $1 AS {}", Ident::with_quote('"', name)))?.parse_statement()?;
         bind(&mut statement, &[value]);
@@ -184,6 +185,7 @@ impl VisitorMut for Rewriter<'_> {
     }
 
     fn pre_visit_table_factor(&mut self, table: &mut TableFactor) -> ControlFlow<SqlError> {
+        names::fold_function(table);
         names::name_series(table);
         expressions::type_series(table).map_or_else(ControlFlow::Break, ControlFlow::Continue)
     }

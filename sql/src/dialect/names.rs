@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use datafusion::sql::sqlparser::ast::{
-    Expr, Ident, ObjectName, SelectItem, TableAlias, TableAliasColumnDef, TableFactor,
+    DataType, Expr, Ident, ObjectName, ObjectNamePart, SelectItem, TableAlias, TableAliasColumnDef,
+    TableFactor,
 };
 
 const SUFFIX: char = '\u{1f}';
@@ -35,6 +36,15 @@ pub fn name_columns(items: &mut [SelectItem]) {
         }
         *item =
             SelectItem::ExprWithAlias { expr: expr.clone(), alias: Ident::with_quote('"', name) };
+    }
+}
+
+/// DataFusion would look a table function up as it is spelled.
+pub fn fold_function(table: &mut TableFactor) {
+    if let TableFactor::Table { name, args: Some(_), .. } = table
+        && let Some(ObjectNamePart::Identifier(function)) = name.0.last_mut()
+    {
+        function.value = folded(function);
     }
 }
 
@@ -70,14 +80,13 @@ fn name_of(expr: &Expr) -> Option<String> {
         Expr::CompoundIdentifier(names) => folded(names.last()?),
         Expr::Function(call) => unqualified(&call.name),
         Expr::Nested(expr) => name_of(expr)?,
-        Expr::Cast { expr, data_type, .. } => {
-            name_of(expr).unwrap_or(match data_type.to_string().to_lowercase().as_str() {
-                "int" | "integer" => "int4".into(),
-                "bigint" => "int8".into(),
-                "float" | "double precision" => "float8".into(),
-                other => other.split('(').next().unwrap_or(other).into(),
-            })
-        }
+        Expr::Cast { expr, data_type, .. } => name_of(expr).unwrap_or(type_name(data_type)),
+        Expr::TypedString(it) => type_name(&it.data_type),
+        Expr::Subquery(query) => match query.body.as_select()?.projection.first()? {
+            SelectItem::ExprWithAlias { alias, .. } => folded(alias),
+            SelectItem::UnnamedExpr(only) => name_of(only)?,
+            _ => return None,
+        },
         Expr::AtTimeZone { .. } => "timezone".into(),
         Expr::Case { .. } => "case".into(),
         Expr::Ceil { .. } => "ceil".into(),
@@ -87,6 +96,15 @@ fn name_of(expr: &Expr) -> Option<String> {
         Expr::Substring { .. } => "substring".into(),
         _ => return None,
     })
+}
+
+fn type_name(data_type: &DataType) -> String {
+    match data_type.to_string().to_lowercase().as_str() {
+        "int" | "integer" => "int4".into(),
+        "bigint" => "int8".into(),
+        "float" | "double precision" => "float8".into(),
+        other => other.split('(').next().unwrap_or(other).into(),
+    }
 }
 
 pub fn folded(name: &Ident) -> String {

@@ -33,9 +33,10 @@ pub fn with_units(interval: &str) -> String {
     if text.ends_with(|it: char| it.is_ascii_digit()) { text + " seconds" } else { text }
 }
 
-/// Completes a time like `2013-01-02 10:00`.
+/// Completes a time like `2013-01-02 10:00`, and spells `epoch`.
 pub fn with_seconds(time: &str) -> String {
     match time.split_at_checked(16) {
+        None if time.eq_ignore_ascii_case("epoch") => "1970-01-01 00:00:00Z".into(),
         Some((minute, zone)) if minute.as_bytes()[13] == b':' && !zone.starts_with(':') => {
             format!("{minute}:00{zone}")
         }

@@ -94,6 +94,7 @@ impl<'a> Connection<'a> {
     }
 
     async fn simple_query(&mut self, sql: &str, cancel: &ConnectionHandle) -> Result<()> {
+        self.report(Some(sql));
         let statements = dialect::parse(sql)?;
         if statements.is_empty() {
             return self.execute(&mut Portal::Empty, 0).await;
@@ -199,6 +200,7 @@ impl<'a> Connection<'a> {
         let (prepared, name) =
             (self.prepared(statement_name)?, bind.portal_name.clone().unwrap_or_default());
         make_room(&mut self.portals, &name, limits::PORTALS_MAX, "open portals")?;
+        self.report(Some(&prepared.sql));
         let mut portal = Portal::Empty;
         if let Some(mut statement) = dialect::parse(&prepared.sql)?.pop() {
             dialect::bind(&mut statement, &parameters::constants(&bind, &prepared.types)?);
@@ -405,7 +407,12 @@ impl<'a> Connection<'a> {
         Ok(self.socket.send(Backend::ErrorResponse(error.info("ERROR").into())).await?)
     }
 
+    fn report(&self, query: Option<&str>) {
+        self.session.of_server.iter().for_each(|own| own.report(query));
+    }
+
     async fn ready(&mut self) -> Result<()> {
+        self.report(None);
         let settings = &self.session.settings;
         if self.reported.as_ref() != Some(settings) {
             for (name, value) in self.reported.insert(settings.clone()).reported() {

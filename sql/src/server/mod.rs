@@ -2,7 +2,9 @@
 //!
 //! `connection` answers the messages after that, `parameters` decodes bound values, and `socket`
 //! frames the messages. docs/adr/0019-sql.md says why these are not the library's handlers.
+//! `backends` lists the sessions.
 
+mod backends;
 mod connection;
 mod parameters;
 mod portal;
@@ -31,6 +33,8 @@ use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_util::sync::CancellationToken;
 
+use self::backends::Backends;
+pub use self::backends::ServerSession;
 use self::connection::Connection;
 use self::socket::Socket;
 use crate::engine::Engine;
@@ -71,6 +75,7 @@ struct Server {
     copier: Arc<Copier>,
     tls: Option<TlsAcceptor>,
     sessions: Semaphore,
+    backends: Arc<Backends>,
     cancellations: Arc<ConnectionManager>,
     cancel_keys: RandomPidSecretKeyGenerator,
     /// Ends the sessions, which the runtime can't drop.
@@ -95,13 +100,22 @@ pub async fn serve(args: ServeArgs, cluster: Cluster, engine: Arc<Engine>) -> an
         .await
         .with_context(|| format!("can't listen at {}", args.listen))?;
     tracing::info!("listening at {}", listener.local_addr()?);
-    let (cancellations, cancel_keys, stopping) = Default::default();
+    let (backends, cancellations, cancel_keys, stopping) = Default::default();
     let sessions = Semaphore::new(args.connections.into());
     let sockets =
         Arc::new(Semaphore::new(sessions.available_permits() + limits::SPARE_CONNECTIONS));
     let copier = Copier::start(cluster.clone(), args.copy_events.into())?;
-    let server =
-        Server { cluster, engine, copier, tls, sessions, cancellations, cancel_keys, stopping };
+    let server = Server {
+        cluster,
+        engine,
+        copier,
+        tls,
+        sessions,
+        backends,
+        cancellations,
+        cancel_keys,
+        stopping,
+    };
     let server = Arc::new(server);
     let _stops_sessions = server.stopping.clone().drop_guard();
     loop {
@@ -149,18 +163,21 @@ impl Server {
             _ => return Ok(()),
         };
         protocol_negotiation(&mut framed, &startup).await?;
-        let (is_secure, (pid, key)) = (framed.is_secure(), self.cancel_keys.generate(&framed));
+        let (is_secure, (number, key)) = (framed.is_secure(), self.cancel_keys.generate(&framed));
+        let pid = self.backends.pid(number);
         let mut socket = socket::after_startup(framed);
         let served = async {
             if self.tls.is_some() && !is_secure {
                 return Err(SqlState::INVALID_LOGIN.error("this server needs TLS"));
             }
-            let session = self.log_in(&mut socket, &startup.parameters).await?;
+            let (mut session, password) = self.log_in(&mut socket, &startup.parameters).await?;
             let full =
                 |_| SqlState::TOO_MANY_CONNECTIONS.error("too many connections; see --connections");
             let _permit = self.sessions.try_acquire().map_err(full)?;
             let cluster = session.client.admin().describe_cluster().await?;
             let (cancel, _registered) = self.cancellations.register(pid, key.clone());
+            let own = self.backends.add(pid, (&session.settings.user, password), cancel.clone());
+            let terminated = session.of_server.insert(own).terminated.clone();
             socket.feed(Backend::Authentication(Authentication::Ok)).await?;
             socket.feed(Backend::BackendKeyData(BackendKeyData::new(pid, key))).await?;
             // A node passes statements only to a server of its own cluster.
@@ -171,6 +188,9 @@ impl Server {
                 tokio::select! {
                     biased;
                     () = self.stopping.cancelled() => Ok(()),
+                    () = terminated.cancelled() => {
+                        Err(SqlState::TERMINATED.error("terminated by pg_terminate_backend"))
+                    }
                     served = Connection::new(&mut socket, session).serve(&cancel) => served,
                     // This ends a query whose client is gone.
                     () = closed => Ok(()),
@@ -184,13 +204,14 @@ impl Server {
         Ok(())
     }
 
-    /// The cluster checks the password, at the login and for each read.
+    /// The cluster checks the password, at the login and for each read. Returns that too.
     async fn log_in(
         &self,
         socket: &mut Socket,
         parameters: &BTreeMap<String, String>,
-    ) -> Result<Session> {
+    ) -> Result<(Session, String)> {
         let (settings, mut login) = (settings_of(parameters)?, ConnectOptions::default());
+        let mut password = String::new();
         if self.cluster.tls_authority.is_some() {
             socket.send(Backend::Authentication(Authentication::CleartextPassword)).await?;
             let Ok(Ok(Some(Frontend::PasswordMessageFamily(answer)))) =
@@ -198,7 +219,8 @@ impl Server {
             else {
                 return Err(SqlState::INVALID_LOGIN.error("a password or token is needed"));
             };
-            let secret = Secret::from(answer.into_password()?.password);
+            password = answer.into_password()?.password;
+            let secret = Secret::from(password.clone());
             login = match quipu_secure::Token::of(&secret) {
                 Some(_) => login.token(secret),
                 None => login.password(&settings.user, secret),
@@ -207,7 +229,7 @@ impl Server {
         let client = self.cluster.connect(login.clone()).await?;
         let mut session = Session::new(self.engine.clone(), client, settings);
         session.copy = Some(CopyAccess { copier: self.copier.clone(), login });
-        Ok(session)
+        Ok((session, password))
     }
 }
 
