@@ -43,25 +43,17 @@ QUERIES = {
 }
 
 
-def generate(cluster, topic, count, *flags):
-    """Appends `count` events, and yields a connection whose table `chunk` has each part of them."""
-    with duckdb.connect() as generator, tempfile.NamedTemporaryFile() as file:
-        for start in range(0, count, CHUNK):
-            generator.execute(EVENTS.format(start=start, end=min(start + CHUNK, count), all=count))
-            generator.execute(f"COPY chunk TO '{file.name}' (FORMAT json, USE_TMP_FILE false)")
-            keyed = ["--cloudevents", "--key-path=.subject"]
-            cluster.quipu("append", topic, *keyed, f"--file={file.name}", *flags)
-            yield generator
-
-
 def load(cluster, reference, count):
     cluster.topic(6, "log", events="indexed")
     reference.execute(
         "CREATE TABLE log (timestamp timestamptz, key text, id text, type text, data jsonb)"
     )
-    table = cluster.folder / "chunk.csv"
-    for generator in generate(cluster, "log", count):
-        generator.execute(f"COPY (SELECT time, subject, id, type, data FROM chunk) TO '{table}'")
+    events, table = cluster.folder / "chunk.json", cluster.folder / "chunk.csv"
+    for start in range(0, count, CHUNK):
+        duckdb.execute(EVENTS.format(start=start, end=min(start + CHUNK, count), all=count))
+        duckdb.execute(f"COPY chunk TO '{events}'")
+        cluster.quipu("append", "log", "--cloudevents", "--key-path=.subject", "--file", events)
+        duckdb.execute(f"COPY (SELECT time, subject, id, type, data FROM chunk) TO '{table}'")
         with reference.cursor().copy("COPY log FROM STDIN (FORMAT csv, HEADER)") as copy:
             copy.write(table.read_bytes())
     for statement in (
@@ -76,7 +68,7 @@ def load(cluster, reference, count):
 @contextmanager
 def appending(cluster, topic):
     """Appends about 1,000 events a second, which no query's result has."""
-    event = {"specversion": "1.0", "source": "/", "type": "~", "data": {"speed": 1}}
+    event = {"specversion": "1.0", "source": "/", "type": "~", "data": {"type": "~", "speed": 1}}
     stop = threading.Event()
 
     def append():
@@ -118,7 +110,9 @@ def write_copy(cluster, topic, count):
         until(is_complete, 3_600)
         size = sum(it.stat().st_size for it in files()) // count
         seconds, peak = time.perf_counter() - began, peak_mib(process)
-        print(f"| writing the copy | {seconds:.0f} s, {size} B an event, {peak} MiB | | |")
+        print(
+            f"| writing the copy of {topic} | {seconds:.0f} s, {size} B an event, {peak} MiB | | |"
+        )
 
 
 def measure(connection, query):
@@ -149,42 +143,10 @@ def compare(name, sql, reference, query, their_query=None):
     print(f"| {name} | {' | '.join(cells)} | {medians[0] / medians[1]:.2f} |", flush=True)
 
 
-def scale(cluster, count):
-    """Compares `log` with a topic of ten times as many events, each on a server of its own."""
-    # Without indexes and replicas, which a scan of the copy does not use, so that it fits a disk.
-    cluster.quipu("topic", "create", "large", "-p6", "-r1")
-    for _ in generate(cluster, "large", 10 * count, "--compression=zstd"):
-        pass
-    print(f"\n| {10 * count:,} events | Quipu (first run) | {count:,} events | ratio |\n{RULE}")
-    write_copy(cluster, "large", 10 * count)
-    with (
-        appending(cluster, "large"),
-        server(cluster) as (port, process),
-        server(cluster) as (small_port, small_process),
-        connect(port) as sql,
-        connect(small_port) as small,
-    ):
-        query = BY_TYPE.replace("FROM log", "FROM large")
-        assert sum(measure(sql, query)[0][1::3]) == 10 * count
-        compare("count and mean by type", sql, small, query, BY_TYPE)
-        peaks = [peak_mib(process), peak_mib(small_process)]
-        print(f"| peak memory | {peaks[0]} MiB | {peaks[1]} MiB | {peaks[0] / peaks[1]:.2f} |")
-
-
-def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--events", type=int, default=10_000_000)
-    parser.add_argument("--scale", action="store_true", help="also ten times as many events")
-    arguments = parser.parse_args()
-    count = max(10_000, arguments.events)
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        Cluster(Path(folder)) as cluster,
-        postgres() as reference,
-    ):
+def beside_postgres(cluster, count):
+    with postgres() as reference:
         load(cluster, reference, count)
         print(f"| {count:,} events | Quipu (first run) | PostgreSQL | ratio |\n{RULE}")
-        cluster.quipu("cluster", "set", f"sql.copy.url={copy_folder(cluster)}")
         write_copy(cluster, "log", count)
         with server(cluster) as (port, process), connect(port) as sql:
             # Before the appends, whose merges would delete files that DuckDB has listed.
@@ -196,8 +158,45 @@ def main():
             print(f"| peak memory | {peak_mib(process)} MiB | | |")
             sql.execute("SET enable_copy = off")
             compare("by type, without the copy", sql, reference, BY_TYPE)
-        if arguments.scale:
-            scale(cluster, count)
+
+
+def scale(cluster, count):
+    """Compares `count` events with ten times as many, each topic on a server of its own."""
+    # So that they load fast, they are plain JSON with one replica, and one chunk is repeated.
+    chunk, file = min(CHUNK, count), cluster.folder / "chunk.json"
+    count -= count % chunk
+    duckdb.execute(EVENTS.format(start=0, end=chunk, all=count))
+    lines = duckdb.execute("SELECT data FROM chunk").fetchall()
+    file.write_text("".join(f"{line}\n" for (line,) in lines))
+    print(f"| | {10 * count:,} events (first run) | {count:,} | ratio |\n{RULE}")
+    for topic, size in ("log", count), ("large", 10 * count):
+        cluster.quipu("topic", "create", topic, "-p6", "-r1", "--set=event.type.path=.type")
+        for _ in range(size // chunk):
+            cluster.quipu("append", topic, "--compression=lz4", "--file", file)
+        write_copy(cluster, topic, size)
+    with (
+        appending(cluster, "log"),
+        appending(cluster, "large"),
+        server(cluster) as (port, process),
+        server(cluster) as (small_port, small_process),
+        connect(port) as sql,
+        connect(small_port) as small,
+    ):
+        query = BY_TYPE.replace("FROM log", "FROM large")
+        compare("count and mean by type", sql, small, query, BY_TYPE)
+        assert sum(measure(sql, query)[0][1::3]) == 10 * count
+        peaks = [peak_mib(process), peak_mib(small_process)]
+        print(f"| peak memory | {peaks[0]} MiB | {peaks[1]} MiB | {peaks[0] / peaks[1]:.2f} |")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--events", type=int, default=10_000_000)
+    parser.add_argument("--scale", action="store_true", help="compare with ten times as many")
+    arguments = parser.parse_args()
+    with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder)) as cluster:
+        cluster.quipu("cluster", "set", f"sql.copy.url={copy_folder(cluster)}")
+        (scale if arguments.scale else beside_postgres)(cluster, max(10_000, arguments.events))
 
 
 if __name__ == "__main__":
