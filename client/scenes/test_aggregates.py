@@ -132,6 +132,37 @@ def test_a_command_runs_again_each_time_that_its_topic_is_created_again(cluster,
         assert [event.data for event in client.load(topic, "k").events] == [3, -3]
 
 
+def test_a_decision_runs_again_if_its_topic_is_created_again_during_its_append(cluster):
+    client, topic = quipu.Client(cluster.urls), cluster.topic(1)
+    client.append(topic, NewEvent("t", 1), key="k")
+
+    class Replaced(quipu.Repository):
+        def _refuse_an_id_twice(self, events):
+            """Is the last step before the append."""
+            if events[0]["data"] == -1:
+                cluster.quipu("topic", "rm", topic, "--yes")
+                client.append(cluster.topic(1, topic), NewEvent("t", 2), key="k")
+            yield from ()
+
+    balances = Replaced(client, topic, 0, last_data)
+    client.decide(lambda it: it.append(balances, "k", NewEvent("t", -it.load(balances, "k"))))
+    assert [event.data for event in client.load(topic, "k").events] == [2, -2]
+    javascript(
+        cluster,
+        f"""const balances = new quipu.Repository(client, "{topic}", () => 0, (_, it) => it.data);
+        balances.refuseAnIdTwice = async ([{{ data }}]) => {{
+            if (data !== 2) return;
+            await client.transport.call("DELETE", "/v1/topics/{topic}");
+            await client.createTopic("{topic}");
+            await client.append("{topic}", [4, 5].map((data) => ({{ type: "t", data }})), {{ key: "k" }});
+        }};
+        await client.decide(async (it) =>
+            it.append(balances, "k", {{ type: "t", data: -(await it.load(balances, "k")) }}));
+        console.log(0);""",
+    )
+    assert [event.data for event in client.load(topic, "k").events] == [4, 5, -5]
+
+
 def test_a_state_may_be_the_data_of_an_event_and_change_in_place(cluster):
     client, topic = quipu.Client(cluster.urls, timeout=5), cluster.topic(1)
     client.append(topic, [NewEvent("t", [number]) for number in (1, 2)], key="k")

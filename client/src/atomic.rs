@@ -15,7 +15,7 @@ use crate::producer::partition_of;
 use crate::routing::Lookup;
 use crate::{
     AppendError, AppendOptions, AppendRecord, CallError, Client, Compression, GroupOffset,
-    KeyVersion, Outcome, ProduceRecord, ProducerIdentity,
+    KeyVersion, LoadToken, Outcome, ProduceRecord, ProducerIdentity,
 };
 
 const SEQUENCE_MAX: u16 = 32_767;
@@ -41,7 +41,7 @@ pub(crate) type IdleProducers = Mutex<VecDeque<ProducerIdentity>>;
 #[must_use]
 pub struct AtomicAppend {
     records: Vec<ProduceRecord>,
-    expected: Vec<(String, KeyVersion)>,
+    expected: Vec<Expected>,
     commit: Option<v1::CommitOffsetsRequest>,
     compression: Compression,
     identity: Option<ProducerIdentity>,
@@ -58,11 +58,19 @@ pub struct AtomicAppended {
     pub duplicate: bool,
 }
 
+#[derive(Debug, Clone)]
+struct Expected {
+    topic: String,
+    version: KeyVersion,
+    token: Option<LoadToken>,
+}
+
 #[derive(Default)]
 struct Part {
     indexes: Vec<usize>,
     records: Vec<AppendRecord>,
     expected: Vec<v1::KeyVersion>,
+    token: Option<LoadToken>,
 }
 
 impl AtomicAppend {
@@ -79,12 +87,25 @@ impl AtomicAppend {
 
     /// Appends only if the key has this version. The append need not write the key.
     pub fn expect(
-        mut self,
+        self,
         topic: impl Into<String>,
         key: impl Into<Bytes>,
         version: u64,
     ) -> AtomicAppend {
-        self.expected.push((topic.into(), KeyVersion::new(key, version)));
+        self.expect_after_load(topic, key, version, None)
+    }
+
+    /// Like [`expect`](Self::expect), with the token of [`Client::load_key`]. The version then also
+    /// conflicts if the key's leader has changed since, or the topic was created again.
+    pub fn expect_after_load(
+        mut self,
+        topic: impl Into<String>,
+        key: impl Into<Bytes>,
+        version: u64,
+        token: Option<LoadToken>,
+    ) -> AtomicAppend {
+        let version = KeyVersion::new(key, version);
+        self.expected.push(Expected { topic: topic.into(), version, token });
         self
     }
 
@@ -184,6 +205,7 @@ impl Client {
                 partition,
                 batch,
                 expect_versions: part.expected,
+                load_token: part.token.map(|token| token.to_string()).unwrap_or_default(),
             });
         }
         if request.parts.iter().map(|part| part.batch.len()).sum::<usize>() > BYTES_MAX {
@@ -222,9 +244,9 @@ impl Client {
     async fn split(
         &self,
         records: Vec<ProduceRecord>,
-        expected: &[(String, KeyVersion)],
+        expected: &[Expected],
         identity: ProducerIdentity,
-    ) -> Result<BTreeMap<(String, u32), Part>, CallError> {
+    ) -> Result<BTreeMap<(String, u32), Part>, AppendError> {
         let mut parts: BTreeMap<_, Part> = BTreeMap::new();
         // Not random, so that a repeated append has the same parts.
         let keyless = identity.id.wrapping_add(identity.epoch.into()).to_be_bytes();
@@ -240,18 +262,25 @@ impl Client {
             part.indexes.push(index);
             part.records.push(AppendRecord { key, value, headers, timestamp_ms });
         }
-        for (topic, expected) in expected {
-            let partition = self.partition_of_key(topic, &expected.key).await?;
-            parts.entry((topic.clone(), partition)).or_default().expected.push(expected.to_wire());
+        for Expected { topic, version, token } in expected {
+            let partition = self.partition_of_key(topic, &version.key).await?;
+            let part = parts.entry((topic.clone(), partition)).or_default();
+            part.expected.push(version.to_wire());
+            // Of two leaders of a partition, one has been replaced.
+            if token.as_ref().is_some_and(|token| part.token.get_or_insert(token.clone()) != token)
+            {
+                return Err(AppendError::VersionConflict { actual: version.clone() });
+            }
         }
         Ok(parts)
     }
 }
 
 /// Once a key has passed its expected version, no unanswered attempt can commit any more.
-fn settled(mut error: CallError, expected: &[(String, KeyVersion)]) -> AppendError {
+fn settled(mut error: CallError, expected: &[Expected]) -> AppendError {
+    let mut versions = expected.iter().map(|it| &it.version);
     if let Some(actual) = error.detail.as_ref().and_then(|detail| detail.key_version.as_ref())
-        && expected.iter().all(|(_, it)| it.key != actual.key || it.version <= actual.version)
+        && versions.all(|it| it.key != actual.key || it.version <= actual.version)
     {
         error.outcome = Outcome::Definite;
     }

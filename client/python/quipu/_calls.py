@@ -68,6 +68,13 @@ class Part:
     expected_version: int | None = None
 
 
+@dataclass(frozen=True, kw_only=True)
+class LoadedPart(Part):
+    """With the token of `load_stored`, a success proves that the load was current."""
+
+    token: str | None
+
+
 def create_topic(
     self: Session,
     name: str,
@@ -156,6 +163,7 @@ def append_atomic(
             "events": self._cloud_events(part.events),
             "key_base64": None if part.key is None else _base64(part.key),
             "expected_version": part.expected_version,
+            **({"load_token": part.token} if isinstance(part, LoadedPart) and part.token else {}),
         }
         for part in parts
     ]

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
 from ._callbacks import refuse_unrun
-from ._calls import Events, Key, Part, append_atomic, key_bytes
-from ._errors import ConflictError, QuipuError, UnavailableError, client_problem
-from ._repository import Aggregates, C, Loaded, S
+from ._calls import Events, Key, LoadedPart, append_atomic, key_bytes
+from ._errors import QuipuError, UnavailableError, client_problem
+from ._repository import Aggregates, C, Loaded, S, needs_another_load
 from ._session import Steps, backoff, result_of
 from ._types import Json, NewEvent, correlate
 
@@ -63,20 +63,23 @@ class Changes(Generic[C]):
     def _store(self) -> Steps[bool]:
         # Of a key that was loaded twice, the older version counts.
         versions: dict[tuple[str, bytes], int] = {}
+        tokens: dict[tuple[str, bytes], str | None] = {}
         for repository, loaded in self._loads:
             key, _, stored, _ = loaded
-            if stored.version:
-                yield from repository._check_last_event(loaded)
             place = (repository._topic, key_bytes(key))
+            if stored.version:
+                last = yield from repository._check_last_event(loaded)
+                tokens.setdefault(place, last.token)
             versions[place] = min(stored.version, versions.get(place, stored.version))
         events = {place: new for place, (_, new) in self._events.items()}
         correlate([event for new in events.values() for event in new])
         parts = [
-            Part(
+            LoadedPart(
                 topic,
                 events.get((topic, key), ()),
                 key=key,
                 expected_version=versions.get((topic, key)),
+                token=tokens.get((topic, key)),
             )
             for topic, key in events | versions
         ]
@@ -104,8 +107,8 @@ def decide_until_stored(begin: Callable[[], D], command: Callable[[D], Any]) -> 
             try:
                 if (yield from decision._store() if decision._events else decision._is_current()):
                     return result
-            except ConflictError:
-                if is_late:
+            except QuipuError as error:
+                if is_late or not needs_another_load(error):
                     raise
         if is_late:
             detail = "the aggregates of the command kept changing"

@@ -75,10 +75,10 @@ class Aggregates(Generic[C, S]):
             if not (events := self._events_of(decide, state)):
                 return loaded.stored.version
             try:
-                last = yield from self._check_last_event(loaded, unconfirmed=True)
+                last = yield from self._check_last_event(loaded)
                 appended = yield from self._append(loaded._replace(stored=last), events)
             except QuipuError as error:
-                if not _needs_another_load(error) or time.monotonic() >= deadline:
+                if not needs_another_load(error) or time.monotonic() >= deadline:
                     raise
             else:
                 yield from self._check_stored(key, appended.events)
@@ -109,7 +109,7 @@ class Aggregates(Generic[C, S]):
         except QuipuError as error:
             if error.may_have_happened or isinstance(error, UnavailableError):
                 raise
-            if not _needs_another_load(error) and (yield from is_current()):
+            if not needs_another_load(error) and (yield from is_current()):
                 raise
             return None
         yield from self._check_stored(key, appended.events)
@@ -193,14 +193,12 @@ class Aggregates(Generic[C, S]):
         events, version, _ = loaded.stored
         return (current.version, identities(current.events)) == (version, identities(events))
 
-    def _check_last_event(self, loaded: Loaded, *, unconfirmed: bool = False) -> Steps[Stored]:
+    def _check_last_event(self, loaded: Loaded) -> Steps[Stored]:
         """Reads the loaded version again, which a topic that was created again can have too."""
         key, _, (events, version, _), _ = loaded
         after = version - 1 if events else 0
         try:
-            last = yield from load_stored(
-                self._client, self._topic, key, after, unconfirmed=unconfirmed
-            )
+            last = yield from load_stored(self._client, self._topic, key, after, unconfirmed=True)
         except QuipuError as error:
             if error.code != "OFFSET_OUT_OF_RANGE":
                 raise
@@ -246,7 +244,7 @@ class Aggregates(Generic[C, S]):
         raise _only(len(placed) - len(duplicates), len(placed), [it.id for it in duplicates])
 
 
-def _needs_another_load(error: QuipuError) -> bool:
+def needs_another_load(error: QuipuError) -> bool:
     return isinstance(error, ConflictError) or TOKEN_REFUSED in str(error)
 
 

@@ -121,7 +121,10 @@ impl Admin {
                 admin.health(v1::HealthRequest { all_nodes: true }).await
             })
             .await?;
-        Ok(response.into())
+        let mut health = Health::from(response);
+        // The nodes' verdict is that they can be restarted in turn, which such a cluster allows.
+        health.healthy &= health.findings.iter().all(|finding| finding.trouble != "taken_over");
+        Ok(health)
     }
 
     /// Returns one node's report of its own state.

@@ -172,7 +172,10 @@ impl Changes {
     }
 
     async fn store<E>(mut self, client: &Client) -> Result<(), RepositoryError<E>> {
-        self.check_topics(client).await?;
+        // The append checks the tokens, if there are any.
+        if self.tokens.contains(&None) {
+            self.check_topics(client).await?;
+        }
         let event_count = self.records.len();
         let duplicate_ids = || RepositoryError::DuplicateIds { appended_count: 0, event_count };
         for topic in BTreeSet::from_iter(self.records.iter().map(|(topic, _)| topic)) {
@@ -184,11 +187,14 @@ impl Changes {
         }
         correlate(self.records.iter_mut().map(|(_, record)| record).collect());
         // Of a key that was loaded twice, the older version counts.
-        self.loads.sort();
-        self.loads.dedup_by(|later, first| (&later.0, &later.1.key) == (&first.0, &first.1.key));
+        let mut loads = Vec::from_iter(self.loads.into_iter().zip(self.tokens));
+        loads.sort_by(|(a, _), (b, _)| a.cmp(b));
+        loads.dedup_by(|(later, _), (first, _)| {
+            (&later.0, &later.1.key) == (&first.0, &first.1.key)
+        });
         let mut append = AtomicAppend::new();
-        for (topic, KeyVersion { key, version }) in self.loads {
-            append = append.expect(topic, key, version);
+        for ((topic, KeyVersion { key, version }), token) in loads {
+            append = append.expect_after_load(topic, key, version, token);
         }
         for (topic, AppendRecord { key, value, headers, timestamp_ms }) in self.records.clone() {
             let partition = None;

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
 use quipu_client::testing::Scenario;
 use quipu_client::{
-    Cause, Decision, Moment, NewEvent, NewTopic, ReadKeyOptions, Repository, RepositoryError,
+    AppendError, AtomicAppend, Cause, Decision, Moment, NewEvent, NewTopic, ReadKeyOptions,
+    Repository, RepositoryError,
 };
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
@@ -92,6 +93,26 @@ async fn a_command_runs_again_each_time_that_its_topic_is_created_again() {
         }
         assert_eq!(*seen.lock().unwrap(), [1, 2, 3], "{how}");
     }
+}
+
+#[tokio::test]
+async fn an_atomic_append_conflicts_unless_all_its_tokens_are_current() {
+    let (_node, school) = start().await;
+    let client = &school.client;
+    school.open("rust", 1).await.unwrap();
+    let (_, token) = client.load_key("courses", "rust", ReadKeyOptions::default()).await.unwrap();
+    let (current, stale) = (token.unwrap().to_string(), "1-1");
+    let append = async |tokens: &[&str]| {
+        let append = tokens.iter().fold(AtomicAppend::new(), |append, token| {
+            append.expect_after_load("courses", "rust", 1, Some(token.to_string().into()))
+        });
+        client.append_atomic(append).await
+    };
+    append(&[&current]).await.unwrap();
+    for tokens in [&[stale][..], &[&current, stale], &[stale, &current]] {
+        assert!(matches!(append(tokens).await, Err(AppendError::VersionConflict { .. })));
+    }
+    assert!(append(&["x"]).await.unwrap_err().to_string().contains("load_token"));
 }
 
 #[tokio::test]

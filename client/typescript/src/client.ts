@@ -160,7 +160,7 @@ export class Client<E = Untyped> {
   /** Appends all parts or none, once. A consumer's handler gets `commit` with its event. */
   async appendAtomic(parts: Part<E>[], commit?: Commit): Promise<Appended[]> {
     for (const part of parts) {
-      checkOptions("a part", part, "topic events key expectedVersion key_base64 type");
+      checkOptions("a part", part, "topic events key expectedVersion key_base64 type load_token");
       // The node takes null for no condition.
       if (part.expectedVersion === null) throw new TypeError("expectedVersion is a number");
     }

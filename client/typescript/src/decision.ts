@@ -1,13 +1,13 @@
 // A command that loads several aggregates, and appends only if all are unchanged.
 
 import { refuseUnrun } from "./arguments.js";
-import type { Client, Part } from "./client.js";
+import type { Client } from "./client.js";
 import { toBase64 } from "./encoding.js";
-import { ConflictError, QuipuError, timedOut } from "./errors.js";
+import { QuipuError, timedOut } from "./errors.js";
 import type { New, Untyped } from "./event-types.js";
 import { type CloudEvent, correlate } from "./events.js";
 import type { Key } from "./keys.js";
-import type { Loaded, Repository } from "./repository.js";
+import { type Loaded, needsAnotherLoad, type Repository } from "./repository.js";
 import { backOff } from "./transport.js";
 
 type AnyRepository = Repository<Untyped, Untyped>;
@@ -66,7 +66,7 @@ export class Decision {
       try {
         if (outcome && (await decision.#store())) return outcome.result;
       } catch (error) {
-        if (!(error instanceof ConflictError) || isLate) throw error;
+        if (!needsAnotherLoad(error) || isLate) throw error;
       }
       if (isLate) throw timedOut("the aggregates of the command kept changing");
       await backOff(attempt, 200);
@@ -112,15 +112,7 @@ export class Decision {
   async #store(): Promise<boolean> {
     if (!correlate(this.#events()).length) return this.#isCurrent();
     const changes = [...this.#changes.values()].filter((it) => it.events[0] ?? it.loads[0]);
-    const parts = changes.map(({ repository: { topic }, key, events, loads }): Part => {
-      // Of a key that was loaded twice, the older version counts.
-      const expectedVersion = loads[0] && Math.min(...loads.map((it) => it.version));
-      return { topic, key, events, expectedVersion };
-    });
-    const checks = changes.flatMap(({ repository, loads }) =>
-      loads.filter((it) => it.version).map((it) => repository.checkLastEvent(it)),
-    );
-    await Promise.all(checks);
+    const parts = await Promise.all(changes.map(checkedPart));
     for (const { repository, events } of changes) await repository.refuseAnIdTwice(events);
     const appended = await this.#client.appendAtomic(parts);
     for (const [at, { repository, key }] of changes.entries()) {
@@ -128,6 +120,18 @@ export class Decision {
     }
     return true;
   }
+}
+
+/** The part has the token of the check, so that the append fails if the check was stale. */
+async function checkedPart({ repository, key, events, loads }: Change) {
+  let token: string | undefined;
+  for (const loaded of loads.filter((it) => it.version)) {
+    const last = await repository.checkLastEvent(loaded);
+    token ??= last.token;
+  }
+  // Of a key that was loaded twice, the older version counts.
+  const expectedVersion = loads[0] && Math.min(...loads.map((it) => it.version));
+  return { topic: repository.topic, key, events, expectedVersion, load_token: token };
 }
 
 function keysOf(value: unknown): string[] {

@@ -73,7 +73,7 @@ export class Repository<S, Data = unknown, E = Untyped> {
       const events = await this.#eventsOf(decide, state);
       if (events.length === 0) return loaded.version;
       try {
-        const { token } = await this.checkLastEvent(loaded, true);
+        const { token } = await this.checkLastEvent(loaded);
         const appended = await this.append({ ...loaded, token }, events);
         await this.checkStored(key, appended.events);
         return appended.version ?? loaded.version;
@@ -185,9 +185,9 @@ export class Repository<S, Data = unknown, E = Untyped> {
   }
 
   /** @internal Reads the loaded version again, which a topic that was created again can have too. */
-  async checkLastEvent({ key, events, version }: Loaded<S>, unconfirmed = false): Promise<Stored> {
+  async checkLastEvent({ key, events, version }: Loaded<S>): Promise<Stored> {
     const after = events.length ? version - 1 : 0;
-    const last = await loadStored(this.#place(key), after, unconfirmed).catch(ifGone);
+    const last = await loadStored(this.#place(key), after, true).catch(ifGone);
     if (last?.version === version && areSame(last.events, events.slice(-1))) return last;
     const detail = `the key ${String(key)} has changed`;
     const actual = { key: String(key), version: last?.version ?? version };
@@ -247,7 +247,8 @@ function only(appended: number, count: number, id: unknown): DuplicateIdError {
   });
 }
 
-function needsAnotherLoad(error: unknown): boolean {
+/** @internal */
+export function needsAnotherLoad(error: unknown): boolean {
   const isRefused = error instanceof QuipuError && error.message.includes(TOKEN_REFUSED);
   return isRefused || error instanceof ConflictError;
 }

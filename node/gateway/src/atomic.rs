@@ -1,7 +1,7 @@
 //! Atomic appends for a caller that knows no partitions, with the idempotency keys of `append`.
 
 use futures::future::BoxFuture;
-use quipu_client::{AppendRecord, AtomicAppend, KeyVersion, ProduceRecord};
+use quipu_client::{AppendRecord, AtomicAppend, KeyVersion, LoadToken, ProduceRecord};
 
 use crate::append::{Appended, IdempotencyKey, check_sizes, hash, place};
 use crate::error::Converted as _;
@@ -15,6 +15,8 @@ pub struct AtomicPart {
     pub records: Vec<AppendRecord>,
     /// The version that the key of all records must have.
     pub expected: Option<KeyVersion>,
+    /// The load that has returned that version.
+    pub load_token: Option<LoadToken>,
 }
 
 impl Session {
@@ -37,7 +39,8 @@ impl Session {
                 append = append.identity(identity.id ^ 1, identity.epoch);
             }
             let mut placed = Vec::new();
-            for (index, AtomicPart { topic, mut records, expected }) in (0..).zip(parts) {
+            for (index, part) in (0..).zip(parts) {
+                let AtomicPart { topic, mut records, expected, load_token } = part;
                 check_sizes(&topic, &records)?;
                 let events = place(&topic, &mut records, fingerprint.wrapping_add(index));
                 for (AppendRecord { key, value, headers, timestamp_ms }, event) in
@@ -54,7 +57,7 @@ impl Session {
                     });
                 }
                 if let Some(KeyVersion { key, version }) = expected.clone() {
-                    append = append.expect(topic.name(), key, version);
+                    append = append.expect_after_load(topic.name(), key, version, load_token);
                 }
                 placed.push((topic, events, expected));
             }

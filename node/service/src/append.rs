@@ -103,17 +103,22 @@ pub async fn enqueue_after_load(
     request: ApiResult<Append>,
     load_token: &str,
 ) -> Result<PendingAppend, ApiError> {
-    let parsed = (!load_token.is_empty()).then(|| load_token.parse()).transpose();
-    let request = request.and_then(|append| match parsed {
+    let mut appends = AppendRequest::new(Protocol::Native);
+    let request = request.and_then(|append| {
+        appends.load_token = parse_load_token(load_token, append.expect_versions.len())?;
+        Ok(append)
+    });
+    appends.enqueue(ctx, request).await
+}
+
+pub(crate) fn parse_load_token(text: &str, expected_count: usize) -> ApiResult<Option<LoadToken>> {
+    match (!text.is_empty()).then(|| text.parse()).transpose() {
         Err(error) => Err(ApiError::invalid(format!("load_token: {error}"))),
-        Ok(Some(_)) if append.expect_versions.is_empty() => {
+        Ok(Some(_)) if expected_count == 0 => {
             Err(ApiError::invalid("load_token: needs an expected version"))
         }
-        Ok(_) => Ok(append),
-    });
-    let load_token = parsed.unwrap_or_default();
-    let appends = AppendRequest { load_token, ..AppendRequest::new(Protocol::Native) };
-    appends.enqueue(ctx, request).await
+        Ok(token) => Ok(token),
+    }
 }
 
 /// Like [`enqueue`], without authorization and quotas, for the node's own records.
@@ -132,8 +137,8 @@ impl AppendRequest {
         Self { scope: write.map_or(Scope::Plain, Scope::Kafka), ..Self::new(Protocol::Kafka) }
     }
 
-    pub(crate) fn within(scope: Scope) -> Self {
-        Self { scope, ..Self::new(Protocol::Native) }
+    pub(crate) fn within(scope: Scope, load_token: Option<LoadToken>) -> Self {
+        Self { scope, load_token, ..Self::new(Protocol::Native) }
     }
 
     fn new(protocol: Protocol) -> Self {

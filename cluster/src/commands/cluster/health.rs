@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quipu_client::{Admin, Finding, Health};
+use quipu_client::{Finding, Health};
 use quipu_command::args::GlobalArgs;
 use quipu_command::failure::{self, CommandError};
 use quipu_command::output::table::{Column, NONE, table};
@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(super) async fn run(global: &GlobalArgs, watch: bool) -> anyhow::Result<()> {
     let admin = connect(global).await?.admin();
     loop {
-        let health = fetch_health(&admin).await;
+        let health = admin.cluster_health().await.map_err(anyhow::Error::from);
         if watch {
             match health {
                 Ok(health) => report(global, &health)?,
@@ -36,13 +36,6 @@ pub(super) async fn run(global: &GlobalArgs, watch: bool) -> anyhow::Result<()> 
         report(global, &health)?;
         return if health.healthy { Ok(()) } else { Err(CommandError::Reported.into()) };
     }
-}
-
-async fn fetch_health(admin: &Admin) -> anyhow::Result<Health> {
-    let mut health = admin.cluster_health().await?;
-    // The nodes' verdict is that they can be restarted in turn, which such a cluster allows.
-    health.healthy &= health.findings.iter().all(|finding| finding.trouble != "taken_over");
-    Ok(health)
 }
 
 fn report(global: &GlobalArgs, health: &Health) -> anyhow::Result<()> {

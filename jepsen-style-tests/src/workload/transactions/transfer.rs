@@ -78,6 +78,15 @@ impl TransactionWorkload {
             let [own, other] = if worker.rng.bool() { [0, 1] } else { [1, 0] };
             accounts = vec![own, own + 2, other];
         }
+        // As `decide` does: a token from before the reads makes a change of the leader a conflict.
+        let mut tokens = vec![None; accounts.len()];
+        if worker.rng.u8(0..4) == 0 {
+            let none = ReadKeyOptions { after_version: u64::MAX, ..ReadKeyOptions::default() };
+            let loads =
+                accounts.iter().map(|it| client.load_key(ACCOUNTS, it.to_string(), none.clone()));
+            let loads = futures::future::try_join_all(loads).await.ok()?;
+            tokens = Vec::from_iter(loads.into_iter().map(|(_, token)| token));
+        }
         let reads = accounts.iter().map(|account| self.read_account(client, *account));
         let states: Vec<_> =
             futures::future::join_all(reads).await.into_iter().collect::<Option<_>>()?;
@@ -88,8 +97,9 @@ impl TransactionWorkload {
         let mut append =
             AtomicAppend::new().record(ProduceRecord::new(COPIES, encode(number, Fact::Note)));
         let amount = worker.rng.i64(1..100);
-        for ((account, version, balance), change) in states.into_iter().zip([-amount, amount, 0]) {
-            append = append.expect(ACCOUNTS, account.to_string(), version);
+        let changes = [-amount, amount, 0].into_iter().zip(tokens);
+        for ((account, version, balance), (change, token)) in states.into_iter().zip(changes) {
+            append = append.expect_after_load(ACCOUNTS, account.to_string(), version, token);
             if change != 0 {
                 let value = encode(number, Fact::Balance { account, balance: balance + change });
                 append = append.record(ProduceRecord::keyed(ACCOUNTS, account.to_string(), value));

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, Uri};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use quipu_client::KeyVersion;
+use quipu_client::{KeyVersion, LoadToken};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -43,6 +43,8 @@ struct Part {
     key_base64: Option<String>,
     /// The version that the key must have, also in a part without events.
     expected_version: Option<u64>,
+    /// From the read that has returned that version.
+    load_token: Option<String>,
     /// Makes plain data CloudEvents of this type.
     r#type: Option<String>,
     /// CloudEvents, or plain data.
@@ -151,7 +153,11 @@ impl Part {
         }
         let expected =
             key.zip(self.expected_version).map(|(key, version)| KeyVersion::new(key, version));
-        Ok(AtomicPart { topic, records, expected })
+        if self.load_token.as_ref().is_some_and(|token| token.is_empty() || expected.is_none()) {
+            return Err(Problem::invalid("load_token: is empty, or lacks expected_version"));
+        }
+        let load_token = self.load_token.map(LoadToken::from);
+        Ok(AtomicPart { topic, records, expected, load_token })
     }
 }
 

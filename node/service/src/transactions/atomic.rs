@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use super::prepare::prepare;
 use super::{check_level, unexpected};
 use crate::access::{self, Meter, Operation};
+use crate::append::parse_load_token;
 use crate::error::{ApiError, Outcome};
 use crate::{ApiResult, RequestContext, groups, names, route};
 use node_coordinator::{AppendError, AtomicError, AtomicPlan, Participant};
@@ -73,6 +74,7 @@ async fn validate(
     for part in &parts {
         // Also for a key that is only expected: its lock delays the topic's writers.
         ctx.allow(Operation::Write, access::topic(&names::topic(&part.topic)?))?;
+        parse_load_token(&part.load_token, part.expect_versions.len())?;
     }
     if let Some(commit) = &commit {
         ctx.allow_reading(&commit.group, commit.offsets.iter().map(|offset| &offset.topic))?;

@@ -12,7 +12,7 @@ use quipu_proto::v1::{self, ErrorCode};
 use tokio::time::Instant;
 
 use super::{Scope, check_level};
-use crate::append::{Append, AppendRequest, Appended};
+use crate::append::{Append, AppendRequest, Appended, parse_load_token};
 use crate::error::{ApiError, Detail};
 use crate::groups::Positions;
 use crate::groups::coordinator::{group_error, of_outcome};
@@ -90,6 +90,7 @@ async fn prepare_part(
     let PreparePart { producer_id, producer_epoch, attempt, part, waits, user } = request;
     let (session, part) =
         Session::new(producer_id, producer_epoch).zip(part).ok_or_else(malformed)?;
+    let load_token = parse_load_token(&part.load_token, part.expect_versions.len())?;
     let expected = |v1::KeyVersion { key, version }| KeyVersion { key, version };
     let append = Append {
         partition: names::partition(&part.topic, part.partition)?,
@@ -99,8 +100,8 @@ async fn prepare_part(
         within: limits::TRANSACTION_CALL_WITHIN,
     };
     let transaction = Transaction { id: None, session, number: attempt };
-    let request = AppendRequest::within(Scope::Atomic { transaction, participant, waits });
-    let pending = request
+    let scope = Scope::Atomic { transaction, participant, waits };
+    let pending = AppendRequest::within(scope, load_token)
         .validate_and_enqueue(node.clone(), append, user.as_deref(), Instant::now(), None)
         .await?;
     let Appended { base_offset, repeats, .. } = pending.answer().await?;

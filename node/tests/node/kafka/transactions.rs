@@ -295,6 +295,7 @@ async fn a_consumer_gets_no_marker_of_an_atomic_append_and_nothing_of_a_refused_
                 partition: partition_of_key(key.as_bytes(), 4),
                 batch: plain(&[expecting(key, &[])]),
                 expect_versions: vec![expected],
+                load_token: String::new(),
             }
         });
         let (producer_id, parts) = (producer.producer_id, parts.into());
