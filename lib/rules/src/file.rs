@@ -84,6 +84,7 @@ impl<'a> Table<'a> {
                 format!("`{one}` and `{other}` need a rule each, with a topic between them");
             return Err(self.fault(self.rest[other], cause));
         }
+        let mut definition = json_of_table(self.rest.iter().map(|(key, value)| (*key, *value)));
         let from = Vec::from_iter(self.need("from", Self::strings)?);
         let filter = self.get("where", Self::filter)?;
         let start = self.get("start", |table, value| table.word(value, &["earliest", "latest"]))?;
@@ -119,12 +120,16 @@ impl<'a> Table<'a> {
             ),
         };
         self.finish()?;
+        if let Some(url) = definition.get_mut("webhook") {
+            *url = to.clone().into();
+        }
         let topic = |own: Option<&str>| own.map_or_else(|| rejected_topic(file), str::to_owned);
         Ok(Rule {
             name: name.to_owned(),
             group: format!("{file}.{name}"),
             source: format!("/rules/{file}/{name}"),
             line: fault(self.text, self.at, "").line,
+            definition,
             from,
             starts_at_latest: start == Some("latest"),
             filter,
@@ -393,6 +398,28 @@ fn checked_name<'a>(text: &str, at: usize, name: &'a str) -> Result<&'a str, Fil
     }
     let cause = format!("a name has 1 to {NAME_BYTES_MAX} of a-z, A-Z, 0-9, - and _, not {name:?}");
     Err(fault(text, at, cause))
+}
+
+/// Keeps the order of the file.
+fn json_of_table<'a>(table: impl Iterator<Item = (&'a str, Value<'a>)>) -> serde_json::Value {
+    let mut members = Vec::from_iter(table);
+    members.sort_by_key(|(_, value)| value.span().start);
+    members.into_iter().map(|(key, value)| (key, json_of(value))).collect()
+}
+
+fn json_of(value: Value<'_>) -> serde_json::Value {
+    match value.get_ref() {
+        DeValue::String(text) => (**text).into(),
+        DeValue::Integer(number) => {
+            i64::from_str_radix(number.as_str(), number.radix()).ok().into()
+        }
+        DeValue::Array(values) => values.iter().map(json_of).collect(),
+        DeValue::Table(table) => {
+            json_of_table(table.iter().map(|(key, value)| (&**key.get_ref(), value)))
+        }
+        // No key takes these.
+        DeValue::Float(_) | DeValue::Boolean(_) | DeValue::Datetime(_) => serde_json::Value::Null,
+    }
 }
 
 fn fault(text: &str, at: usize, cause: impl Into<String>) -> FileError {

@@ -39,6 +39,9 @@ struct Step {
     from: Vec<String>,
     /// A topic; for a webhook, its origin, since a whole URL may have a secret.
     to: String,
+    /// The rule's table in its file. Runners up to 0.4 don't store it.
+    #[serde(default)]
+    definition: serde_json::Value,
     #[serde(flatten, skip_deserializing)]
     figures: Option<Figures>,
 }
@@ -55,10 +58,9 @@ struct Figures {
     counts: Option<Counts>,
     #[serde(skip)]
     offset_sum: u64,
-    #[serde(skip)]
+    /// When the earliest deadline or window ends.
     next_due_ms: Option<i64>,
-    /// `None` unless the rule is a webhook.
-    #[serde(skip)]
+    /// Until when a webhook's circuit is open. `None` for other rules.
     open_until_ms: Option<i64>,
 }
 
@@ -84,6 +86,7 @@ impl Flow {
             group: rule.group.clone(),
             from: rule.from.clone(),
             to: rule.output.to.clone(),
+            definition: rule.definition.clone(),
             figures: None,
         };
         Flow { rules: rules.rules.iter().map(|rule| step(rule)).collect() }

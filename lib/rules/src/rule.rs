@@ -23,6 +23,8 @@ pub(crate) struct Rule {
     /// The attribute `source` of its outputs.
     pub(crate) source: String,
     pub(crate) line: usize,
+    /// Its table in the file, with a webhook's origin in place of its URL.
+    pub(crate) definition: serde_json::Value,
     pub(crate) from: Vec<String>,
     /// The rule skips the events from before its first start.
     pub(crate) starts_at_latest: bool,

@@ -7,6 +7,7 @@
 //! - `append`: places records in partitions, and makes retries safe; `atomic`: all or nothing.
 //! - `reader`: reads many partitions from a `cursor`; `watermarks` wakes readers that wait.
 //! - `ordered`: reads several topics in one order, and waits for a partition that holds it back.
+//! - `backward`: reads them from the newest event on.
 //! - `member`: consumes in a group, without state on this node.
 //! - `letters`: a group's dead letters; `handler` keeps them for a member.
 //! - `queries`: get, trace, state, history and diff; `event` decodes what they return.
@@ -15,6 +16,7 @@
 
 mod append;
 mod atomic;
+mod backward;
 mod cursor;
 mod error;
 mod event;
@@ -38,6 +40,7 @@ pub use event::Event;
 pub use handler::{Handler, Step};
 pub use letters::LetterAction;
 pub use member::{Poll, Polled};
+pub use monitoring::TopicUsage;
 pub use ordered::OrderedReader;
 pub use queries::{FoldResult, Found, History, KeyFold, Revision, Search, SearchKind};
 pub use reader::{Page, Read, Reader};

@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use crate::cursor::TopicIdentity;
 use crate::error::Converted as _;
 use crate::letters::LetterIndexes;
-use crate::monitoring::MetricsCache;
+use crate::monitoring::{MetricsCache, UsageCache};
 use crate::watermarks::Watermarks;
 use node_runtime::config::Security;
 use node_runtime::env::{self, Certified, ConnectionInfo, Listener, Network, Socket};
@@ -46,6 +46,7 @@ pub struct Gateway {
     pub(crate) watermarks: Watermarks,
     pub(crate) letters: LetterIndexes,
     pub(crate) metrics: MetricsCache,
+    pub(crate) usage: UsageCache,
     pub(crate) pages: Semaphore,
     pub(crate) folds: Semaphore,
     pub(crate) searches: Semaphore,
@@ -111,6 +112,7 @@ impl Gateway {
             watermarks: Watermarks::default(),
             letters: LetterIndexes::default(),
             metrics: MetricsCache::default(),
+            usage: UsageCache::default(),
             pages: Semaphore::new(limits::PAGES_AT_ONCE_MAX),
             folds: Semaphore::new(limits::QUERIES_AT_ONCE_MAX),
             searches: Semaphore::new(limits::QUERIES_AT_ONCE_MAX),

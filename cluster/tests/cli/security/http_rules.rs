@@ -23,6 +23,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("describe_topic list_partitions", "", "describe topic:t"),
     ("create_topic", r#"{"name":"t"}"#, "create topic:t"),
     ("alter_topic", r#"{"settings":{"retention.ms":"7d"}}"#, "alter-configs topic:t"),
+    ("add_partitions", r#"{"count":2}"#, "alter topic:t"),
     ("erase", r#"{"key":"k"}"#, "delete topic:t"),
     ("verify", "", "cluster-action cluster"),
     ("delete_topic", "", "delete topic:t"),
@@ -61,7 +62,10 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("leave", "", "read group:g"),
     ("describe_group list_offsets", "", "describe group:g"),
     ("delete_group", "", "delete group:g"),
-    ("metrics", "", "describe cluster"),
+    ("metrics list_moves", "", "describe cluster"),
+    ("describe_settings", "", "describe-configs cluster"),
+    ("change_access", r#"{"set_users":[{"name":"bob"}]}"#, "alter cluster"),
+    ("create_token", r#"{"user":"ann"}"#, "alter cluster"),
     ("health list_nodes traffic latency backup integrity describe_access", "", "describe cluster"),
 ];
 

@@ -3,10 +3,12 @@
 //!
 //! - `applications`: dead letters and rules, and their findings in health.
 //! - `series`: measures the metrics of the whole cluster; `page` writes them as text.
+//! - `topics`: the figures in a list of topics, for any caller.
 
 mod applications;
 mod page;
 mod series;
+mod topics;
 
 use std::sync::Arc;
 
@@ -15,6 +17,8 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use self::page::Page;
+pub use self::topics::TopicUsage;
+pub(crate) use self::topics::UsageCache;
 use crate::session::Session;
 use node_runtime::{env, limits};
 use node_service::ApiResult;

@@ -1,8 +1,11 @@
 //! The cluster's health, its metrics, its nodes and their traffic.
 
+use std::collections::BTreeMap;
+
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse;
 use futures::FutureExt as _;
+use quipu_client::PartitionMove;
 use quipu_proto::v1::DescribeLatencyResponse;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -55,6 +58,26 @@ struct Node {
     leaders: u32,
     replicas: u32,
     bytes: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct MoveList {
+    moves: Vec<ReplicaMove>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct ReplicaMove {
+    topic: String,
+    partition: u32,
+    /// Where its replicas will be.
+    nodes: Vec<u64>,
+    adding: Vec<u64>,
+    removing: Vec<u64>,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Settings {
+    settings: BTreeMap<String, String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -121,6 +144,24 @@ pub(super) async fn list_nodes(session: Caller) -> Reply<Json<NodeList>> {
         bytes: node.bytes,
     });
     Ok(Json(NodeList { nodes: nodes.collect(), level: features.level }))
+}
+
+/// List the partitions whose replicas are being moved.
+#[utoipa::path(get, path = "/v1/moves", tag = "cluster",
+    responses((status = 200, body = MoveList)))]
+pub(super) async fn list_moves(session: Caller) -> Reply<Json<MoveList>> {
+    let moves = session.client.admin().list_moves().boxed().await?.into_iter().map(|it| {
+        let PartitionMove { topic, partition, nodes, adding, removing, .. } = it;
+        ReplicaMove { topic, partition, nodes, adding, removing }
+    });
+    Ok(Json(MoveList { moves: moves.collect() }))
+}
+
+/// Read the settings that all nodes share.
+#[utoipa::path(get, path = "/v1/settings", tag = "cluster",
+    responses((status = 200, body = Settings)))]
+pub(super) async fn describe_settings(session: Caller) -> Reply<Json<Settings>> {
+    Ok(Json(Settings { settings: session.client.admin().cluster_settings().boxed().await? }))
 }
 
 /// Read each node's counters of appends and reads.

@@ -46,6 +46,8 @@ pub(super) struct KeyPage {
 #[into_params(parameter_in = Query)]
 #[serde(deny_unknown_fields)]
 pub(super) struct ListQuery {
+    /// Only the keys that begin with this. A page may then be empty, although it has a cursor.
+    prefix: Option<String>,
     cursor: Option<String>,
     #[param(minimum = 1, maximum = 10_000)]
     limit: Option<u32>,
@@ -123,10 +125,10 @@ pub(super) async fn list_keys(
     };
     let mut partition = u32::try_from(partition).unwrap_or(u32::MAX);
     let deadline = Instant::now() + limits::PAGE_FILLED_WITHIN;
-    let (mut keys, mut bytes) = (Vec::new(), 0);
+    let (mut keys, mut bytes, prefix) = (Vec::new(), 0, query.prefix.unwrap_or_default());
     loop {
         let page = session.client.list_keys(&path.topic, partition, next, wanted).boxed().await?;
-        for listed in page.keys {
+        for listed in page.keys.into_iter().filter(|it| it.key.starts_with(prefix.as_bytes())) {
             (wanted, bytes) = (wanted.saturating_sub(1), bytes + listed.key.len());
             keys.push(KeyVersion { key: Key::of(Some(&listed.key)), version: listed.version });
         }

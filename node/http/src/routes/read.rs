@@ -1,5 +1,6 @@
 //! Reads one topic or several in pages, or as server-sent events.
 
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -42,6 +43,8 @@ pub(super) struct ReadQuery {
     /// Wait for a partition that holds the order back, instead of going on without it. Several
     /// topics, separated by commas, and a start at a `position` imply it.
     ordered: Option<bool>,
+    /// Only for pages: the events before `from` (default: `latest`), the newest first.
+    backward: Option<bool>,
     /// Only for pages. An ordered page may have more, to complete an atomic append.
     #[param(minimum = 1, maximum = 10_000)]
     limit: Option<u32>,
@@ -52,7 +55,8 @@ pub(super) struct ReadQuery {
 #[derive(Serialize, ToSchema)]
 pub(super) struct EventPage {
     events: Vec<Event>,
-    /// The events are ascending by `position`. Otherwise only each partition's are in order.
+    /// The events are ascending by `position`. Otherwise only each partition's are in order,
+    /// or the read is backward.
     ordered: bool,
     /// An ordered read has all of each atomic append up to the cursor, or nothing of it.
     complete: bool,
@@ -99,8 +103,13 @@ pub(super) async fn read(
 ) -> Reply<Json<EventPage>> {
     let (limit, wait) = (extract::limit(query.limit)?, extract::wait(query.wait_ms));
     let is_first = query.cursor.is_none();
-    let mut reader = reader(&session, path.topic, query).await?;
-    let mut page = session.ctx.unless_stopped(reader.next_page(limit as usize, wait)).await?;
+    let (mut page, cursor) = if query.backward == Some(true) {
+        read_backward(&session, &path.topic, query, limit as usize).await?
+    } else {
+        let mut reader = reader(&session, path.topic, query).await?;
+        let page = session.ctx.unless_stopped(reader.next_page(limit as usize, wait)).await?;
+        (page, reader.cursor())
+    };
     // A missing field is usual in a topic of many types, but may be misspelt if nothing matches.
     if is_first && page.events.is_empty() && page.undecided_count > 0 {
         page.warnings.push(format!(
@@ -113,7 +122,7 @@ pub(super) async fn read(
         ordered: page.is_ordered,
         complete: page.is_complete,
         held_back_by: holds(&page),
-        cursor: reader.cursor().to_string(),
+        cursor: cursor.to_string(),
         more: page.has_more,
         undecided: page.undecided_count,
         warnings: page.warnings,
@@ -135,8 +144,8 @@ pub(super) async fn follow(
     Query(mut query): Query<ReadQuery>,
     headers: HeaderMap,
 ) -> Reply<Response> {
-    if query.limit.or(query.wait_ms).is_some() {
-        return Err(Problem::invalid("a stream has no `limit` and no `wait_ms`"));
+    if query.limit.or(query.wait_ms).is_some() || query.backward == Some(true) {
+        return Err(Problem::invalid("a stream has no `limit`, `wait_ms` or `backward`"));
     }
     if let Some(id) = headers.get("last-event-id").filter(|id| !id.is_empty()) {
         query.cursor = Some(String::from_utf8_lossy(id.as_bytes()).into_owned());
@@ -233,19 +242,49 @@ fn cursor_message(cursor: &OrderedCursor) -> String {
     format!("event: cursor\nid: {cursor}\ndata: {{}}\n\n")
 }
 
-async fn reader(session: &Session, topic: String, query: ReadQuery) -> Reply<AnyReader> {
-    let topics = Vec::from_iter(topic.split(',').map(str::to_owned));
+/// Returns the topics of a read, and its partitions unless it has all.
+async fn sources(
+    session: &Session,
+    topics: &str,
+    query: &ReadQuery,
+) -> Reply<(Vec<String>, Option<BTreeSet<u32>>)> {
+    if query.cursor.as_ref().is_some_and(String::is_empty) {
+        return Err(Problem::invalid("cursor: is not one that a read has returned"));
+    }
+    let topics = Vec::from_iter(topics.split(',').map(str::to_owned));
     let count = session.topic(Operation::Read, &topics[0]).await?.partition_count();
-    let partitions = query.partitions.map(|text| extract::partitions(&text, count)).transpose()?;
+    let partitions = query.partitions.as_ref().map(|text| extract::partitions(text, count));
+    Ok((topics, partitions.transpose()?))
+}
+
+async fn read_backward(
+    session: &Session,
+    topics: &str,
+    query: ReadQuery,
+    limit: usize,
+) -> Reply<(Page, OrderedCursor)> {
+    if query.wait_ms.is_some() || query.ordered.is_some() {
+        return Err(Problem::invalid("a backward read has no `wait_ms` and no `ordered`"));
+    }
+    let (topics, partitions) = sources(session, topics, &query).await?;
+    let end = SeekRequest {
+        topics,
+        partitions: partitions.into_iter().flatten().collect(),
+        cursor: query.cursor.unwrap_or_default(),
+        from: query.from.unwrap_or_else(|| "latest".to_owned()),
+    };
+    let page = session.read_backward(&end, query.r#where.as_deref(), limit);
+    Ok(session.ctx.unless_stopped(page).await?)
+}
+
+async fn reader(session: &Session, topic: String, query: ReadQuery) -> Reply<AnyReader> {
+    let (topics, partitions) = sources(session, &topic, &query).await?;
     let is_position = query.from.as_ref().is_some_and(|it| it.parse::<EventPosition>().is_ok());
     let needs_order = topics.len() > 1 || is_position;
     if needs_order && query.ordered == Some(false) {
         return Err(Problem::invalid("a read of several topics, or from a position, is ordered"));
     }
     if query.ordered.unwrap_or(needs_order) {
-        if query.cursor.as_ref().is_some_and(String::is_empty) {
-            return Err(Problem::invalid("cursor: is not one that a read has returned"));
-        }
         let (from, cursor) = (query.from.unwrap_or_default(), query.cursor.unwrap_or_default());
         let partitions = partitions.into_iter().flatten().collect();
         let start = SeekRequest { topics, partitions, cursor, from };

@@ -12,7 +12,7 @@ use utoipa::{IntoParams, ToSchema};
 use super::Caller;
 use crate::extract::{self, Json, NoParameters, Path, Query, TopicPath};
 use crate::problem::Reply;
-use node_gateway::{Session, concurrently};
+use node_gateway::{Session, TopicUsage, concurrently};
 use node_runtime::limits;
 use node_service::access::{Operation, Resource};
 
@@ -35,6 +35,36 @@ pub(super) struct Topic {
     /// Only in a description. The topics that it was restored or recovered from, the nearest first.
     #[serde(skip_serializing_if = "Option::is_none")]
     ancestors: Option<Vec<Ancestor>>,
+    /// Only in a list with `usage=true`, unless the topic is new.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    usage: Option<Usage>,
+}
+
+/// Up to 3 s old. A figure is null if a partition or coordinator has not answered in time.
+#[derive(Serialize, ToSchema)]
+struct Usage {
+    /// Of one replica of each partition.
+    bytes: Option<u64>,
+    /// Offsets between the log starts and the ends, also those of compacted records and markers.
+    records: Option<u64>,
+    /// Offsets a second since the last such list. Null unless this node has made one recently.
+    rate: Option<f64>,
+    /// Those that read the topic, and that the caller may describe.
+    groups: Option<Vec<String>>,
+}
+
+#[derive(Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ListQuery {
+    /// Also measure each topic's size, records, rate and groups.
+    usage: Option<bool>,
+}
+
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PartitionCount {
+    /// How many the topic shall have in all.
+    count: u32,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -96,10 +126,20 @@ struct Partition {
 
 /// List the topics that the caller may describe.
 #[utoipa::path(get, path = "/v1/topics", tag = "topics",
-    responses((status = 200, body = TopicList)))]
-pub(super) async fn list_topics(session: Caller) -> Reply<Json<TopicList>> {
+    params(ListQuery), responses((status = 200, body = TopicList)))]
+pub(super) async fn list_topics(
+    session: Caller,
+    Query(query): Query<ListQuery>,
+) -> Reply<Json<TopicList>> {
     let topics = session.client.admin().list_topics().boxed().await?;
+    let mut usages = match query.usage {
+        Some(true) => session.topic_usage().boxed().await?,
+        _ => BTreeMap::new(),
+    };
+    let usage =
+        |TopicUsage { bytes, records, rate, groups, .. }| Usage { bytes, records, rate, groups };
     let topics = topics.into_iter().map(|topic| Topic {
+        usage: usages.remove(&topic.name).map(usage),
         name: topic.name,
         partitions: topic.partitions as usize,
         replicas: topic.replication_factor,
@@ -164,6 +204,17 @@ pub(super) async fn delete_topic(
     Ok((StatusCode::NO_CONTENT, warning.map(|warning| [("quipu-warning", warning)]), ()))
 }
 
+/// Add partitions to a topic. Later events of a key may then be in another partition.
+#[utoipa::path(post, path = "/v1/topics/{topic}/partitions", tag = "topics",
+    params(TopicPath), request_body = PartitionCount, responses((status = 200, body = Topic)))]
+pub(super) async fn add_partitions(
+    session: Caller,
+    Path(path): Path<TopicPath>,
+    Json(PartitionCount { count }): Json<PartitionCount>,
+) -> Reply<Json<Topic>> {
+    Ok(described(session.client.admin().add_partitions(&path.topic, count).boxed().await?, None))
+}
+
 /// List a topic's partitions, with their replicas, offsets and sizes.
 #[utoipa::path(get, path = "/v1/topics/{topic}/partitions", tag = "topics",
     params(TopicPath, PartitionsQuery), responses((status = 200, body = PartitionList)))]
@@ -221,5 +272,6 @@ fn described(
         settings: Some(topic.configs),
         id: Some(topic.topic_id),
         ancestors: ancestors.map(|all| all.into_iter().map(ancestor).collect()),
+        usage: None,
     })
 }

@@ -31,6 +31,9 @@ pub const PAGE_BYTES_MAX: usize = 4 << 20;
 pub const PAGES_AT_ONCE_MAX: usize = 64;
 /// The same for one topic, so that the readers of an unavailable topic delay no others.
 pub const TOPIC_PAGES_AT_ONCE_MAX: usize = 16;
+/// Events in a page of a backward read, which keeps up to twice as many positions a partition.
+pub const BACKWARD_EVENTS_MAX: usize = 500;
+
 /// How long a filtered read goes on to fill its page.
 pub const PAGE_FILLED_WITHIN: Duration = Duration::from_secs(2);
 /// Partitions in a cursor, which travels in a URL or a header.

@@ -4,6 +4,7 @@
 //! - `header_login` logs in by a request's headers; `forwarded` passes a login to another node.
 //! - `quotas` throttles callers, and `audit` writes the audit log.
 //! - `tables` reads and changes the access tables: users, tokens, rules (ACLs) and quotas.
+//! - `requests` converts such changes from text.
 //! - `findings` reports security problems to the health check.
 //! - `background` runs the background tasks.
 //!
@@ -19,6 +20,7 @@ mod header_login;
 pub mod login;
 mod login_throttle;
 mod quotas;
+pub mod requests;
 pub mod tables;
 
 use std::fmt;

@@ -238,7 +238,7 @@ impl ApiError {
 
     /// The request needs a feature level that is not finalized: an older node could not read its
     /// result.
-    pub(crate) fn level_too_low(needed: FeatureLevel) -> Self {
+    pub fn level_too_low(needed: FeatureLevel) -> Self {
         let message = format!(
             "this needs feature level {needed}, which is not finalized yet: when every node runs a \
              build that speaks it, run `quipu upgrade finalize`"
