@@ -129,7 +129,7 @@ scenes() {
   env SEED="$SEED" QUIPU_BIN="$BIN" bash scripts/scenes.sh "$@"
 }
 
-suite_console() { scenes test_console.py; }
+suite_console() { scenes test_console{,_tasks}.py; }
 suite_racks() { need prometheus --version && scenes test_racks.py -rP; }
 suite_openapi() { scenes test_openapi.py -rP; }
 suite_client_packages() { scenes test_packages.py; }

@@ -52,7 +52,10 @@ case ${1:-} in
     python client/scenes/bench.py
     ;;
   *)
-    if [[ $* != *.py* || $* == *console* ]]; then need chromium chromium --version; fi
+    if [[ $* != *.py* || $* == *console* ]]; then
+      need chromium chromium --version
+      npm_install node/console
+    fi
     if [[ $* != *.py* || $* == *projections* ]]; then
       need postgresql compgen -G '/usr/lib/postgresql/*/bin/initdb'
     fi

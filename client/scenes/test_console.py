@@ -8,17 +8,8 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 from playwright.sync_api import expect
 
-from chromium import save
+from chromium import enter, link, review
 from cluster import AIRCRAFT, BIN, FLIGHT, LATE, ROOT, Cluster, run, until
-
-
-def link(page, name):
-    page.get_by_role("link", name=name, exact=True).first.press("Enter")
-
-
-def enter(page, label, text):
-    page.get_by_label(label).fill(text)
-    page.get_by_label(label).press("Enter")
 
 
 def test_the_first_view_is_small_and_shows_a_killed_node(cluster, page):
@@ -33,16 +24,20 @@ def test_the_first_view_is_small_and_shows_a_killed_node(cluster, page):
         expect(page.locator("h1")).to_contain_text("needs attention")
         path, p99 = f"topics/{topic}/events", page.get_by_text("p99")
         until(lambda: cluster.call("POST", path, {}) and re.search(r"\d m?s", p99.inner_text()))
-        save(page, "overview")
+        review(page, "overview")
+        link(page, "Topics")
+        link(page, "Overview")
+        page.get_by_text("p99").wait_for()
+        assert re.search(r"appended \d", page.get_by_text("appended").first.inner_text())
     with cluster.killed(0):
         expect(page.get_by_role("alert").first).to_contain_text("UNREACHABLE")
     expect(page.locator("h1")).to_have_text("The cluster is healthy")
 
 
-def test_the_overview_shows_scrubs_and_open_erasures(cluster, page):
+def test_the_cluster_view_shows_scrubs_and_open_erasures(cluster, page):
     topic = cluster.topic(1)
     cluster.quipu("erase", topic, "--key", "ada", "--yes")
-    page.goto(cluster.urls[0])
+    page.goto(f"{cluster.urls[0]}/#/cluster")
     expect(page.get_by_role("columnheader", name="Last scrub")).to_be_visible()
     row = page.get_by_role("row").filter(has_text=topic).filter(has_text="has not")
     expect(row).to_contain_text("has not rewritten partition 0")
@@ -50,9 +45,10 @@ def test_the_overview_shows_scrubs_and_open_erasures(cluster, page):
     expect(row).to_have_count(0)
 
 
-def test_the_overview_shows_the_backup_and_the_tier(page, tmp_path):
+def test_the_cluster_view_shows_the_backup_the_tier_and_the_balancer(page, tmp_path):
     with Cluster(tmp_path) as cluster:
-        page.goto(cluster.urls[0])
+        page.goto(f"{cluster.urls[0]}/#/cluster")
+        expect(page.get_by_text("repairs racks")).to_be_visible()
         backup = page.locator("section", has=page.get_by_role("heading", name="Backup"))
         expect(backup).to_contain_text("quipu backup enable")
         tiered = {"remote.storage.enable": "true", "local.retention.ms": "0"}
@@ -65,6 +61,7 @@ def test_the_overview_shows_the_backup_and_the_tier(page, tmp_path):
         expect(cells).to_have_text([topic, "on", re.compile("B"), re.compile(r"\d kB")])
         cluster.quipu("topic", "rm", topic, "--yes")
         expect(backup).to_contain_text(f"Deleted, and restorable: {topic}")
+        review(page, "cluster")
 
 
 def test_dead_letters_are_shown_as_text_and_can_be_retried_and_dropped(cluster, page):
@@ -77,7 +74,7 @@ def test_dead_letters_are_shown_as_text_and_can_be_retried_and_dropped(cluster, 
     expect(page.locator("h2")).to_have_text("Failed: 2 · Waiting: 1 · To retry: 0")
     rows = page.locator("tbody tr")
     expect(rows.first).to_contain_text("<b>no stock</b>")
-    save(page, "dead-letters")
+    review(page, "dead-letters")
     page.on("dialog", lambda dialog: dialog.accept())
     rows.nth(2).get_by_role("button", name="Drop").press("Enter")
     rows.first.get_by_role("button", name="Retry").press("Enter")
@@ -110,7 +107,7 @@ def test_the_flow_of_rules_has_rates_lag_and_counts(cluster, page):
             flow = page.get_by_label("Flow")
             expect(flow).to_contain_text(re.compile(r"unpaidexpect · 0/s · lag 0"))
             expect(flow.get_by_role("link", name="stock")).to_be_visible()
-            save(page, "rules")
+            review(page, "rules")
             cluster.call("POST", "topics/purchases/events", {"total": 900}, type="order.placed")
             cells = page.get_by_role("row").filter(has_text="review").get_by_role("cell")
             expect(cells.nth(7)).to_have_text("1")
@@ -138,9 +135,11 @@ def test_the_flights_can_be_explored_by_keyboard(cluster, flights, page):
     page.goto(f"{cluster.urls[1]}/#/topics?name=flights")
     link(page, "flights")
     expect(page.locator("tbody tr")).to_have_count(50)
+    newest = cluster.lines("read", "flights")[-1]
+    expect(page.locator("tbody td").first).to_have_text("{partition}:{offset}".format(**newest))
     page.locator("summary").nth(2).press("Enter")
     expect(page.locator("details[open]")).to_contain_text("origin: ")
-    save(page, "events")
+    review(page, "events")
     enter(page, "Filter", LATE)
     page.reload()
     expect(page.locator("tbody tr")).to_have_count(
@@ -150,9 +149,16 @@ def test_the_flights_can_be_explored_by_keyboard(cluster, flights, page):
     expect(page.get_by_role("alert")).to_contain_text("INVALID_ARGUMENT")
     link(page, "Partitions")
     expect(page.locator("tbody tr")).to_have_count(6)
-    save(page, "partitions")
+    review(page, "partitions")
 
     link(page, "Keys")
+    enter(page, "Prefix", AIRCRAFT[:4])
+    listed = page.locator("section", has_text="All keys").get_by_role("link")
+    keys = cluster.call("GET", "topics/flights/keys", limit=10_000)["keys"]
+    expect(listed).to_have_text([it["key"] for it in keys if it["key"].startswith(AIRCRAFT[:4])])
+    recent = page.locator("section", has_text="Changed last").get_by_role("link")
+    expect(recent.first).to_have_text(newest["key"])
+    review(page, "keys")
     enter(page, "Key", AIRCRAFT)
     for key in ["Home", "ArrowRight", "ArrowRight"]:
         page.get_by_role("slider").press(key)
@@ -160,16 +166,19 @@ def test_the_flights_can_be_explored_by_keyboard(cluster, flights, page):
     changes = cluster.lines("diff", "flights", "--key", AIRCRAFT, "--from", 2, "--to", 3)
     fields = page.locator("section", has_text="Changed by").locator("td:first-child")
     expect(fields).to_have_text([".".join(change["path"]) for change in changes])
-    save(page, "key")
+    review(page, "key")
+    page.get_by_label("Fold, with").fill("events += 1")
+    page.get_by_role("button", name="Fold").press("Enter")
+    expect(page.locator("section", has_text="State at").locator(".json")).to_contain_text("events: 3")
 
     enter(page, "Event id", FLIGHT)
-    expect(page.locator(".graph a b")).to_have_text(
+    expect(page.locator(".trace td:nth-child(2)")).to_have_text(
         [it["type"] for it in cluster.lines("trace", FLIGHT)]
     )
-    save(page, "trace")
-    page.locator(".graph [aria-current=true]").press("Enter")
+    review(page, "trace")
+    page.locator(".trace [aria-current=true]").press("Enter")
     expect(page.locator(".json")).to_contain_text(f'id: "{FLIGHT}"')
-    save(page, "event")
+    review(page, "event")
 
 
 def test_appended_markup_stays_text_and_is_followed_through_a_failover(cluster, page):
@@ -180,7 +189,7 @@ def test_appended_markup_stays_text_and_is_followed_through_a_failover(cluster, 
     page.get_by_label("Key").fill(markup)
     page.get_by_role("button", name="Append").dblclick(delay=150)
     expect(page.get_by_role("status")).to_have_text("Appended to partition 0 at offset 0.")
-    save(page, "append")
+    review(page, "append")
     leader = cluster.call("GET", f"topics/{topic}/partitions")["partitions"][0]["leader"] - 1
     page.goto(f"{cluster.urls[leader - 1]}/#/topic?topic={topic}&live=1")
     expect(page.locator("summary")).to_contain_text(re.compile(r"18446744073709551615.*1\.00"))
@@ -188,14 +197,14 @@ def test_appended_markup_stays_text_and_is_followed_through_a_failover(cluster, 
         cluster.quipu("append", topic, input="later\n")
         expect(page.locator("tbody tr")).to_contain_text(["later", markup])
     link(page, markup)
-    expect(page.locator(".json")).to_contain_text("n: 18446744073709551615")
+    expect(page.locator(".json").last).to_contain_text("n: 18446744073709551615")
     expect(page.locator("main img")).to_have_count(0)
 
     link(page, topic)
     link(page, "Settings")
     enter(page, "to confirm", "yes")
     expect(page.get_by_role("button", name="Delete")).to_be_disabled()
-    save(page, "settings")
+    review(page, "settings")
     enter(page, "to confirm", topic)
     expect(page.locator("h1")).to_have_text("Topics")
     assert cluster.send("GET", f"topics/{topic}").status == 404
@@ -215,15 +224,16 @@ def test_a_new_view_has_the_focus_as_soon_as_it_appears(cluster, page):
 def test_a_seek_is_previewed_and_confirmed(cluster, flights, page):
     cluster.call("POST", "groups/delays/seek", {"topic": "flights", "to": "-10"})
     page.goto(f"{cluster.urls[0]}/#/groups")
-    expect(page.locator("tr", has_text="delays")).to_contain_text("Lag: 60 records")
+    cells = page.locator("tr", has_text="delays").get_by_role("cell")
+    expect(cells).to_contain_text(["delays", "stopped", "0", "flights", "60"])
     link(page, "delays")
     seek = page.get_by_role("region", name="Seek")
     enter(seek, "Position", "-3")
     expect(seek.get_by_text("skips 7")).to_have_count(6)
     assert cluster.call("GET", "groups/delays")["partitions"][0]["lag"] == 10
-    save(page, "group")
+    review(page, "group")
     enter(seek, "to confirm", "delays")
-    expect(page.locator("h2").first).to_contain_text("Lag: 18 records")
+    expect(cells.nth(4)).to_have_text("18")
 
 
 def test_a_key_with_100000_events_shows_any_version(cluster, page):
@@ -232,21 +242,22 @@ def test_a_key_with_100000_events_shows_any_version(cluster, page):
         "append", topic, "--key", "k", input="".join(f'{{"n":{n + 1}}}\n' for n in range(100_000))
     )
     page.goto(f"{cluster.urls[0]}/#/key?topic={topic}&key=k&version=54321")
-    expect(page.locator(".json")).to_contain_text("n: 54321")
+    expect(page.locator(".json").last).to_contain_text("n: 54321")
     expect(page.get_by_text("54,321 to 54,340 of 100,000")).to_be_visible()
 
 
 def test_access_needs_the_users_own_login(secure, page):
     page.goto(f"{secure.urls[0]}/#/access")
     page.get_by_label("User").fill("root")
+    review(page, "login")
     enter(page, "Password", "wrong")
     expect(page.get_by_text("The login is unknown")).to_be_visible()
     page.get_by_label("User").fill("root")
     enter(page, "Password", "pässword")
     expect(page.get_by_role("cell", name="topic:_audit", exact=True)).to_be_visible()
-    link(page, "Follow live")
+    link(page, "Audit")
     expect(page.locator("tr", has_text="password of root").first).to_contain_text("failed")
-    save(page, "access")
+    review(page, "audit")
     page.get_by_role("button", name="Log out").press("Enter")
     expect(page.locator("h1")).to_have_text("Log in")
 
@@ -282,7 +293,7 @@ def test_the_demo_ends_with_a_console_that_has_the_killed_node_and_the_flights(p
         page.goto(url)
         expect(page.get_by_text("● down")).to_have_count(1)
         enter(page, "Event id", FLIGHT)
-        expect(page.locator(".graph [aria-current=true]")).to_contain_text("flights")
+        expect(page.locator("tr:has([aria-current=true])")).to_contain_text("flights")
     finally:
         for folder in tmp_path.glob("quipu-demo-*"):
             run(BIN / "quipu", "--dir", folder, "cluster", "down", "--delete-data")

@@ -13,7 +13,7 @@ const { outputFiles } = await build({
   outdir: "dist",
   write: false,
 });
-const licences = ["preact", "uplot", "d3-hierarchy"].map(
+const licences = ["preact", "uplot"].map(
   (name) => `${name}\n\n${readFileSync(`node_modules/${name}/LICENSE`, "utf8")}`,
 );
 outputFiles.push({ path: "dist/licences.txt", contents: Buffer.from(licences.join("\n")) });

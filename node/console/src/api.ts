@@ -2,7 +2,7 @@
 
 import { AccessError, errorOf, QuipuError } from "client/errors";
 import { type Call, type ClientOptions, Transport } from "client/transport";
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useReducer, useState } from "preact/hooks";
 import { parseExactly } from "./json";
 
 export const login = JSON.parse(sessionStorage.getItem("login") ?? "null") as ClientOptions | null;
@@ -35,17 +35,21 @@ export interface Loading<T> {
   error?: Error;
 }
 
+/** The data of the loads that keep it from view to view, by their keys. */
+const histories = new Map<string, unknown>();
+
 /**
  * Loads data when `key` changes, after an error that may pass, and `againMs` after each answer,
  * also after one that the topic or group does not exist yet.
- * Until the new data is there, it returns the old.
+ * Until the new data is there, it returns the old. The event `changed` repeats every load.
  */
 export function useLoad<T>(
   key: string,
   load: (signal: AbortSignal, previous?: T) => Promise<T>,
   againMs?: number,
-): Loading<T> {
+): Loading<T> & { reload: () => void } {
   const [state, setState] = useState<Loading<T>>({});
+  const [round, reload] = useReducer<number, void>((round) => round + 1, 0);
   useEffect(() => {
     const ending = new AbortController();
     let timer: number | undefined;
@@ -61,16 +65,35 @@ export function useLoad<T>(
       const pause = mayPass ? 1_000 : next.error instanceof AccessError ? undefined : againMs;
       if (pause !== undefined) timer = setTimeout(() => void run(next.data), pause);
     };
+    const again = () => reload();
+    addEventListener("changed", again);
     void run();
     return () => {
+      removeEventListener("changed", again);
       ending.abort();
       clearTimeout(timer);
     };
-  }, [key]);
-  return state;
+  }, [key, round]);
+  return { ...state, reload };
 }
 
-export function useGet<T>(path: string, query: Call["query"] = {}, againMs?: number): Loading<T> {
+/** Collects samples while its view is open, and keeps the last `most` for the next visit. */
+export function useSamples<T>(
+  key: string,
+  sample: (signal: AbortSignal) => Promise<T>,
+  everyMs: number,
+  most: number,
+) {
+  const kept = () => (histories.get(key) ?? []) as T[];
+  const add = async (signal: AbortSignal) => {
+    const next = await sample(signal);
+    return histories.set(key, [...kept().slice(1 - most), next]);
+  };
+  const { error } = useLoad(key, add, everyMs);
+  return { samples: kept(), error };
+}
+
+export function useGet<T>(path: string, query: Call["query"] = {}, againMs?: number) {
   const load = (signal: AbortSignal) => send<T>("GET", path, { query, signal });
   return useLoad(JSON.stringify([path, query]), load, againMs);
 }

@@ -7,6 +7,7 @@ import { login, setLogin } from "./api";
 import { Field, Form } from "./form";
 import { Failure } from "./table";
 import { Access } from "./views/access";
+import { Cluster } from "./views/cluster";
 import { DeadLetters } from "./views/dead-letters";
 import { OneEvent } from "./views/events";
 import { Group, Groups } from "./views/groups";
@@ -14,7 +15,8 @@ import { Key } from "./views/key";
 import { Overview } from "./views/overview";
 import { Rules } from "./views/rules";
 import { Sql } from "./views/sql";
-import { Topic, Topics } from "./views/topics";
+import { Topic } from "./views/topic";
+import { CreateTopic, Topics } from "./views/topics";
 import { Trace } from "./views/trace";
 
 const MENU = {
@@ -24,6 +26,7 @@ const MENU = {
   Rules: "rules",
   "Dead letters": "letters",
   SQL: "sql",
+  Cluster: "cluster",
   Access: "access",
 };
 
@@ -31,6 +34,7 @@ const MENU = {
 const VIEWS = new Map<string, [ComponentType<{ params: Params }>, keyof typeof MENU]>([
   ["", [Overview, "Overview"]],
   ["topics", [Topics, "Topics"]],
+  ["create", [CreateTopic, "Topics"]],
   ["topic", [Topic, "Topics"]],
   ["event", [OneEvent, "Topics"]],
   ["key", [Key, "Topics"]],
@@ -40,6 +44,7 @@ const VIEWS = new Map<string, [ComponentType<{ params: Params }>, keyof typeof M
   ["rules", [Rules, "Rules"]],
   ["letters", [DeadLetters, "Dead letters"]],
   ["sql", [Sql, "SQL"]],
+  ["cluster", [Cluster, "Cluster"]],
   ["access", [Access, "Access"]],
 ]);
 
@@ -49,7 +54,9 @@ function Console() {
   const main = useRef<HTMLElement>(null);
   const item = VIEWS.get(view)?.[1];
   const { key, key_base64, id, topic, group } = params;
-  const subject = [key ?? key_base64, id, topic, group, view, "Quipu"].filter(Boolean).join(" · ");
+  const subject = [view === "key" && (key ?? key_base64), id, topic, group, view, "Quipu"]
+    .filter(Boolean)
+    .join(" · ");
   useLayoutEffect(() => addEventListener("unauthenticated", () => setNeedsLogin(true)), []);
   // BEFORE the view is painted: later, this would take the focus from where the user has put it.
   useLayoutEffect(() => {
@@ -82,6 +89,7 @@ function Console() {
       <main ref={main} tabIndex={-1}>
         {needsLogin ? <Login /> : <View key={subject} view={view} params={params} />}
       </main>
+      <footer class="dim">Times are in {Intl.DateTimeFormat().resolvedOptions().timeZone}.</footer>
     </>
   );
 }
@@ -103,8 +111,8 @@ function Login() {
       {login && <Failure error={new Error("The login is unknown, wrong or has ended.")} />}
       <Form button="Log in" submit={setLogin}>
         <Field label="User" name="user" />
-        <Field label="Password" name="password" secret />
-        <Field label="Or a token" name="token" secret />
+        <Field label="Password" name="password" type="password" />
+        <Field label="Or a token" name="token" type="password" />
       </Form>
     </section>
   );

@@ -34,7 +34,7 @@ export function Plot({ title, times, series, format }: PlotProps) {
     legend: { show: false },
     cursor: { show: false },
     scales: {
-      x: { range: (_, first, last) => [Math.min(first, last - SECONDS_MIN), last] },
+      x: { range: timeRange },
       y: { range: (_, __, most) => [0, 1.1 * most || 1] },
     },
     axes: [
@@ -63,6 +63,11 @@ export function Plot({ title, times, series, format }: PlotProps) {
       <Canvas options={options} data={[times, ...Object.values(series)]} />
     </section>
   );
+}
+
+function timeRange(_: uPlot, first: number | null, last: number | null): uPlot.Range.MinMax {
+  const end = last ?? Date.now() / 1000;
+  return [Math.min(first ?? end, end - SECONDS_MIN), end];
 }
 
 /** A uPlot that is as wide as its parent. */

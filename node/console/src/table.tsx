@@ -4,10 +4,11 @@ import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
 import type { Loading } from "./api";
 import { count } from "./format";
+import { wrapped } from "./links";
 
 export const PAGE_ROWS = 50;
 
-/** By heading. A heading that ends with `#` is of numbers. */
+/** By heading. A heading that ends with `#` is of numbers; one with `*` takes the free width. */
 export type Columns<T> = Record<string, Cell<T>> | [string, Cell<T>][];
 export type Cell<T> = (row: T) => ComponentChildren;
 
@@ -16,34 +17,54 @@ export function Table<T>(props: {
   columns: Columns<T>;
   empty?: string;
   rowKey?: (row: T) => string;
+  /** The columns by which the user can sort, ascending by these values. */
+  sortKeys?: Record<string, (row: T) => number | string>;
+  pageRows?: number;
 }) {
-  const { rows, rowKey } = props;
+  const { rowKey, sortKeys, pageRows = PAGE_ROWS } = props;
   const [chosen, choose] = useState(0);
+  const [sortedBy, sortBy] = useState("");
+  const key = sortKeys?.[sortedBy];
+  const rows = key
+    ? [...props.rows].sort((a, b) => +(key(a) > key(b)) - +(key(a) < key(b)))
+    : props.rows;
   const first = chosen < rows.length ? chosen : 0;
   const columns = Array.isArray(props.columns) ? props.columns : Object.entries(props.columns);
-  const side = (heading: string) => (heading.endsWith("#") ? "right" : undefined);
+  const kind = (heading: string) => ({ "#": "right", "*": "fill" })[heading.slice(-1)];
+  const content = (cell: ComponentChildren) => (typeof cell === "string" ? wrapped(cell) : cell);
   if (!rows.length) return <p class="dim">{props.empty ?? "None."}</p>;
   return (
     <>
       <table>
         <thead>
           <tr>
-            {columns.map(([heading]) => (
-              <th class={side(heading)}>{heading.replace(/#$/, "")}</th>
-            ))}
+            {columns.map(([heading]) => {
+              const name = heading.replace(/[#*]$/, "");
+              return (
+                <th class={kind(heading)}>
+                  {sortKeys?.[heading] ? (
+                    <button aria-pressed={heading === sortedBy} onClick={() => sortBy(heading)}>
+                      {name}
+                    </button>
+                  ) : (
+                    name
+                  )}
+                </th>
+              );
+            })}
           </tr>
         </thead>
         <tbody>
-          {rows.slice(first, first + PAGE_ROWS).map((row) => (
+          {rows.slice(first, first + pageRows).map((row) => (
             <tr key={rowKey?.(row)}>
               {columns.map(([heading, cell]) => (
-                <td class={side(heading)}>{cell(row) ?? "–"}</td>
+                <td class={kind(heading)}>{content(cell(row) ?? "–")}</td>
               ))}
             </tr>
           ))}
         </tbody>
       </table>
-      <Pager first={first} total={rows.length} choose={choose} />
+      <Pager first={first} total={rows.length} size={pageRows} choose={choose} />
     </>
   );
 }

@@ -1,7 +1,7 @@
 // The backup's age and window, and each topic's bytes on the nodes and in the object store.
 
 import { send, useLoad } from "../api";
-import { bytes, count, duration } from "../format";
+import { bytes, count, duration, time } from "../format";
 import { type Columns, Failure, Table } from "../table";
 
 interface TopicStorage {
@@ -29,6 +29,7 @@ interface Status {
   warnings: string[];
   topics: TopicStorage[];
   deleted: { topic: string }[];
+  restoring: string[];
 }
 
 const TOPICS_MAX = 20;
@@ -60,8 +61,8 @@ export function Backup() {
 }
 
 function describe({ topic, after_ms, before_ms, cause }: Gap) {
-  const start = after_ms ? `from ${new Date(after_ms).toLocaleString()}` : "from the start";
-  const end = before_ms === null ? "" : ` to ${new Date(before_ms).toLocaleString()}`;
+  const start = after_ms ? `from ${time(after_ms)}` : "from the start";
+  const end = before_ms === null ? "" : ` to ${time(before_ms)}`;
   return `Gap in ${topic || "all topics"}, ${start}${end}: ${cause}`;
 }
 
@@ -80,12 +81,15 @@ function Details(status: Status) {
             ? "Nothing can be restored."
             : `The backup is ${duration(Math.max(0, now_ms - through_ms))} old.`}
         </b>{" "}
-        {since_ms !== null && `A restore can go back to ${new Date(since_ms).toLocaleString()}. `}
+        {since_ms !== null && `A restore can go back to ${time(since_ms)}. `}
         The store is <code>{store}</code>.
       </p>
       {[...problems, ...status.warnings].map((problem) => (
-        <p class="warning">{problem}</p>
+        <p class="critical">{problem}</p>
       ))}
+      {status.restoring.length > 0 && (
+        <p class="notice warning">A restore is under way: {status.restoring.join(", ")}</p>
+      )}
       {gaps.slice(-TOPICS_MAX).map((gap) => (
         <p class="dim">{describe(gap)}</p>
       ))}
@@ -94,6 +98,9 @@ function Details(status: Status) {
         <p class="dim">These are the largest of {count(topics.length)} topics.</p>
       )}
       {names.length > 0 && <p class="dim">Deleted, and restorable: {names.join(", ")}</p>}
+      <p class="dim">
+        To restore a topic or the cluster, run <code>quipu restore</code>.
+      </p>
     </>
   );
 }

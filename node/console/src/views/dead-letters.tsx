@@ -2,13 +2,15 @@
 
 import { segment } from "client/encoding";
 import type { EventJson } from "client/events";
+import { useState } from "preact/hooks";
 import { changed, href, type Params } from "../address";
-import { sendWithRetries, useGet } from "../api";
-import { Form } from "../form";
+import { send, sendWithRetries, useGet, useLoad } from "../api";
+import { Action } from "../form";
 import { count } from "../format";
-import { Json } from "../json";
+import { eventHref, groupLink, keyLink, wrapped } from "../links";
+import { lettersOwners, type TopicList } from "../own-topics";
 import { type Columns, Loaded, PAGE_ROWS, Table } from "../table";
-import { eventHref } from "./events";
+import { dataOf } from "./events";
 
 interface Letter {
   origin: string;
@@ -24,45 +26,55 @@ interface LetterPage {
   counts: Record<Letter["status"], number>;
 }
 
-const TOPIC_SUFFIX = ".dead-letters";
+interface Row {
+  group: string;
+  page?: LetterPage;
+  error?: Error;
+}
+
+/** A longer error is folded. */
+const ERROR_CHARACTERS = 160;
 const STATUS = { failed: "failed", waiting: "waits for its key", retry: "to retry" };
+
+const GROUP_COLUMNS: Columns<Row> = {
+  Group: ({ group }) => <a href={href("letters", { group })}>{wrapped(group)}</a>,
+  "Failed#": ({ page }) => (
+    <b class={page?.counts.failed ? "critical" : ""}>{count(page?.counts.failed)}</b>
+  ),
+  "Waiting#": ({ page }) => count(page?.counts.waiting),
+  "To retry#": ({ page }) => count(page?.counts.retry),
+  "First error": ({ page, error }) =>
+    error?.message ?? (page?.letters[0] && <LongText text={page.letters[0].error} />),
+};
 
 export function DeadLetters({ params: { group, cursor } }: { params: Params }) {
   return group ? <Letters group={group} cursor={cursor} /> : <Groups />;
 }
 
 function Groups() {
-  const list = useGet<{ topics: { name: string }[] }>("/v1/topics", {}, 10_000);
-  const columns: Columns<string> = {
-    Group: (group) => <a href={href("letters", { group })}>{group}</a>,
-    Letters: (group) => <Summary group={group} />,
-  };
-  const groups = (topics: { name: string }[]) =>
-    topics.flatMap(({ name }) =>
-      name.endsWith(TOPIC_SUFFIX) ? name.slice(0, -TOPIC_SUFFIX.length) : [],
+  const load = async (signal: AbortSignal) => {
+    const groups = lettersOwners(await send<TopicList>("GET", "/v1/topics", { signal }));
+    const call = { query: { limit: 1 }, signal };
+    const rows = groups.map((group) =>
+      send<LetterPage>("GET", pathOf(group), call).then(
+        (page): Row => ({ group, page }),
+        (error: Error): Row => ({ group, error }),
+      ),
     );
+    return Promise.all(rows);
+  };
+  const list = useLoad("letters", load, 5_000);
+  const empty = "No group has a handler with dead letters.";
   return (
     <>
       <h1>Dead letters</h1>
       <section>
         <Loaded of={list}>
-          {({ topics }) => (
-            <Table
-              rows={groups(topics)}
-              columns={columns}
-              rowKey={String}
-              empty="No group has a handler with dead letters."
-            />
-          )}
+          {(rows) => <Table rows={rows} columns={GROUP_COLUMNS} empty={empty} />}
         </Loaded>
       </section>
     </>
   );
-}
-
-function Summary({ group }: { group: string }) {
-  const { data, error } = useGet<LetterPage>(pathOf(group), { limit: 1 }, 10_000);
-  return <>{error?.message ?? (data ? summary(data) : "…")}</>;
 }
 
 function Letters({ group, cursor }: { group: string; cursor?: string }) {
@@ -70,29 +82,30 @@ function Letters({ group, cursor }: { group: string; cursor?: string }) {
   const act = async (action: string, choice: object) => {
     await sendWithRetries("POST", `${pathOf(group)}/${action}`, { body: JSON.stringify(choice) });
   };
-  const drop = (choice: object, what: string) =>
-    confirm(`Drop ${what} unhandled?`) ? act("drop", choice) : undefined;
   const columns: Columns<Letter> = {
-    Origin: ({ origin, event }) => (event ? <a href={eventHref(event)}>{origin}</a> : origin),
-    Key: ({ event }) => event?.key ?? event?.key_base64,
-    Status: ({ status }) => STATUS[status],
-    " ": ({ origin, status }) => (
-      <div class="row">
-        {status === "failed" && (
-          <Form button="Retry" submit={() => act("retry", { origins: [origin] })} />
-        )}
-        <Form button="Drop" submit={() => drop({ origins: [origin] }, origin)} />
-      </div>
+    Origin: ({ origin, event }) =>
+      event ? <a href={eventHref(event)}>{wrapped(origin)}</a> : origin,
+    Key: ({ event }) => event && keyLink(event.topic, event),
+    Status: ({ status }) => (
+      <span class={status === "failed" ? "critical" : ""}>{STATUS[status]}</span>
     ),
     "Attempts#": ({ attempts }) => count(attempts),
-    Error: ({ error }) => (error ? <div class="value">{error}</div> : null),
-    Event: ({ event }) => (event ? <Json value={event} /> : "You may not read its topic."),
+    Error: ({ error }) => (error ? <LongText text={error} /> : null),
+    "Data*": ({ event }) => (event ? dataOf(event) : "You may not read its topic."),
+    Actions: ({ origin, status }) => (
+      <div class="actions">
+        {status === "failed" && (
+          <Action run={() => act("retry", { origins: [origin] })}>Retry</Action>
+        )}
+        <Action ask={`Drop ${origin} unhandled?`} run={() => act("drop", { origins: [origin] })}>
+          Drop
+        </Action>
+      </div>
+    ),
   };
   return (
     <>
-      <h1>
-        Dead letters of <a href={href("group", { group })}>{group}</a>
-      </h1>
+      <h1>Dead letters of {groupLink(group)}</h1>
       <Loaded of={read}>
         {(page) => (
           <section>
@@ -105,14 +118,31 @@ function Letters({ group, cursor }: { group: string; cursor?: string }) {
             )}
             {page.counts.failed > 1 && (
               <div class="row">
-                <Form button="Retry all" submit={() => act("retry", { all: true })} />
-                <Form button="Drop all" submit={() => drop({ all: true }, "all failed events")} />
+                <Action run={() => act("retry", { all: true })}>Retry all</Action>
+                <Action ask="Drop all failed events?" run={() => act("drop", { all: true })}>
+                  Drop all
+                </Action>
               </div>
             )}
           </section>
         )}
       </Loaded>
     </>
+  );
+}
+
+function LongText({ text }: { text: string }) {
+  const [isOpen, setOpen] = useState(false);
+  const isLong = text.length > ERROR_CHARACTERS;
+  return (
+    <span class="long error">
+      {isOpen || !isLong ? text : `${text.slice(0, ERROR_CHARACTERS)}…`}{" "}
+      {isLong && (
+        <button class="small" onClick={() => setOpen(!isOpen)}>
+          {isOpen ? "Less" : "More"}
+        </button>
+      )}
+    </span>
   );
 }
 

@@ -1,16 +1,18 @@
-// A topic's events, in pages or live, and a single event.
+// The events of one topic or several, in pages or live, and a single event.
 
 import { resource } from "client/client";
 import type { EventJson } from "client/events";
+import { stringifyJson } from "client/json";
 import { changed, href, type Params } from "../address";
 import { send, useGet, useLoad } from "../api";
-import { Field, Form } from "../form";
+import { saveEvents } from "../export";
+import { Action, Choice, CopyButton, Field, Form } from "../form";
+import { count, time } from "../format";
 import { Json } from "../json";
+import { eventHref, keyLink, topicLink } from "../links";
 import { type Columns, Loaded, PAGE_ROWS, Table } from "../table";
 
-export type Keyed = Pick<EventJson, "key" | "key_base64">;
-
-interface Page {
+export interface Page {
   events: EventJson[];
   cursor: string;
   more: boolean;
@@ -25,6 +27,10 @@ interface EventsProps {
 
 /** Of a topic with more partitions, these are read until the user names others. */
 const PARTITIONS_DEFAULT = 256;
+/** A filter may leave a page empty, so a view reads up to so many. */
+const PAGES_MAX = 5;
+const EXPORT = { events: 10_000, pages: 100 };
+const ORDERS = { newest: "Newest first", oldest: "Oldest first" };
 
 const EVENT_COLUMNS: Columns<EventJson> = {
   Offset: (event) => (
@@ -32,65 +38,99 @@ const EVENT_COLUMNS: Columns<EventJson> = {
       {event.partition}:{event.offset}
     </a>
   ),
-  Time: (event) => event.time,
-  Key: (event) => <KeyLink topic={event.topic} of={event} />,
+  Time: (event) => time(event.time),
+  Key: (event) => keyLink(event.topic, event),
   Type: (event) => event.type,
-  Data: ({ data, data_base64, error }) => (
-    <>
-      <Json value={data_base64 === undefined ? data : { data_base64 }} />
-      {error && <span class="warning">{error}</span>}
-    </>
+  "Data*": dataOf,
+  Actions: (event) => (
+    <div class="actions">
+      <CopyButton text={() => stringifyJson(event)} />
+      {event.id && <a href={href("trace", { id: event.id })}>Trace</a>}
+    </div>
   ),
-  "": ({ id }) => (id ? <a href={href("trace", { id })}>trace</a> : ""),
 };
 
-export function Events({ topic, params, columns = EVENT_COLUMNS }: EventsProps) {
-  const { where, from, cursor, live } = params;
+export function Events({ topic, params, columns }: EventsProps) {
+  const { where, key, from, at, also, cursor, live } = params;
+  const order = params.order ?? (from ? "oldest" : "newest");
   const partitions =
     params.partitions ??
     (topic.partitions > PARTITIONS_DEFAULT ? `0-${PARTITIONS_DEFAULT - 1}` : undefined);
-  const query = { where, partitions, cursor, from: from ?? (live && "-5") };
+  const path = `${resource([topic.name, ...(also?.match(/[^\s,]+/g) ?? [])].join())[0]}/events`;
+  const ofKey = key && `key == ${JSON.stringify(key)}`;
+  const source = {
+    where: ofKey && where ? `(${where}\n) && ${ofKey}` : (ofKey ?? where),
+    partitions,
+  };
+  const query = { ...source, from: at ? `event@${at}` : from, backward: `${order === "newest"}` };
   const load = (signal: AbortSignal, shown?: Page) =>
-    (live ? follow : readPage)(`${resource(topic.name)[0]}/events`, query, signal, shown);
-  const page = useLoad(JSON.stringify([query, live]), load, live ? 200 : undefined);
+    live
+      ? follow(path, { ...source, from: "-5" }, signal, shown)
+      : readPages(path, { ...query, cursor }, PAGE_ROWS, PAGES_MAX, signal);
+  const page = useLoad(JSON.stringify([path, query, cursor, live]), load, live ? 200 : undefined);
+  const read = ({ at, ...fields }: Params) => {
+    if (at && fields.from) throw new Error("Give a time or a position, not both.");
+    const next = changed({ ...fields, at: at && new Date(at).getTime(), cursor: null });
+    if (next === location.hash) page.reload();
+    location.assign(next);
+  };
+  const save = async (format: "csv" | "jsonl") => {
+    const { events, more, warnings } = await readPages(path, query, EXPORT.events, EXPORT.pages);
+    saveEvents(topic.name, format, events);
+    const saved = `Saved ${more ? "only the first " : ""}${count(events.length)} events.`;
+    return [saved, ...warnings].join("\n");
+  };
+  const shownColumns = columns ?? {
+    ...(also && { Topic: (event: EventJson) => topicLink(event.topic) }),
+    ...EVENT_COLUMNS,
+  };
   return (
     <section>
-      <Form
-        button="Read"
-        submit={(fields) => location.assign(changed({ ...fields, cursor: null }))}
-      >
+      <Form button="Read" submit={read}>
+        <div class="row fields">
+          <Field label="Key" name="key" value={key} />
+          <Field
+            label="Filter"
+            name="where"
+            value={where}
+            hint='type == "order.paid" && data.amount > 100'
+            wide
+          />
+          <Field label="Also these topics" name="also" value={also} hint="payments, refunds" />
+        </div>
+        <Choice label="Order" name="order" value={order} options={ORDERS} submits />
         <Field
-          label="Filter"
-          name="where"
-          value={where}
-          hint='type == "order.paid" && data.amount > 100'
-          wide
+          label={order === "newest" ? "Before this time" : "From this time"}
+          name="at"
+          type="datetime-local"
+          value={at && time(Number(at)).slice(0, 19)}
         />
-        <Field label="From" name="from" value={from} hint="earliest, -5, @-1h" />
+        <Field label="Or a position" name="from" value={from} hint="17, -5, @-1h" />
         <Field label="Partitions" name="partitions" value={partitions} hint="all" />
       </Form>
-      <p class="row">
+      <div class="row tools">
         <a href={changed({ live: live ? null : 1, cursor: null })}>
           {live ? "Stop following" : "Follow live"}
         </a>
         {live && (
           <span class="dim">{page.data?.more ? "Catching up" : "The newest events are first"}</span>
         )}
-      </p>
+        <Action run={() => save("jsonl")}>Export JSON</Action>
+        <Action run={() => save("csv")}>Export CSV</Action>
+      </div>
       <Loaded of={page}>
-        {({ events, cursor, more }) => (
+        {({ events, cursor: next, more }) => (
           <>
             <Table
               rows={events}
-              columns={columns}
+              columns={shownColumns}
               rowKey={eventHref}
-              empty={more ? "No events so far." : "No events."}
+              empty={more ? "No events so far. The next page searches further." : "No events."}
             />
-            {more && !live && (
-              <p class="right">
-                <a href={changed({ cursor })}>Next page</a>
-              </p>
-            )}
+            <div class="row pager">
+              {cursor && <a href={changed({ cursor: null })}>First page</a>}
+              {more && !live && <a href={changed({ cursor: next })}>Next page</a>}
+            </div>
           </>
         )}
       </Loaded>
@@ -107,23 +147,22 @@ export function OneEvent({ params: { topic = "", partition, offset } }: { params
   return (
     <>
       <h1>
-        <a href={href("topic", { topic })}>{topic}</a> / {partition}:{offset}
+        {topicLink(topic)} / {partition}:{offset}
       </h1>
       <section>
         <Loaded of={page}>
           {({ events: [event] }) =>
-            event ? (
+            String(event?.offset) === offset && event ? (
               <>
-                <p class="row">
-                  <span>
-                    Key: <KeyLink topic={topic} of={event} />
-                  </span>
+                <div class="row">
+                  <span>Key: {keyLink(topic, event)}</span>
                   {event.id && <a href={href("trace", { id: event.id })}>Causes and effects</a>}
-                </p>
+                  <CopyButton text={() => stringifyJson(event)} />
+                </div>
                 <Json value={event} open={2} />
               </>
             ) : (
-              "There is no event at this offset yet."
+              "There is no event at this offset."
             )
           }
         </Loaded>
@@ -132,19 +171,31 @@ export function OneEvent({ params: { topic = "", partition, offset } }: { params
   );
 }
 
-export function KeyLink({ topic, of: { key, key_base64 } }: { topic: string; of: Keyed }) {
-  if (key === null && !key_base64) return <>–</>;
+export function dataOf({ data, data_base64, error }: EventJson) {
   return (
-    <a href={href("key", { topic, key, key_base64 })}>{key || <i>{key_base64 ?? "empty"}</i>}</a>
+    <>
+      <Json value={data_base64 === undefined ? data : { data_base64 }} />
+      {error && <span class="long warning">{error}</span>}
+    </>
   );
 }
 
-export function eventHref({ topic, partition, offset }: EventJson): string {
-  return href("event", { topic, partition, offset });
-}
-
-function readPage(path: string, query: Params, signal: AbortSignal): Promise<Page> {
-  return send("GET", path, { query: { ...query, limit: PAGE_ROWS }, signal });
+/** Reads until it has `limit` events, or has made `pagesMax` calls. */
+export async function readPages(
+  path: string,
+  query: Params,
+  limit: number,
+  pagesMax: number,
+  signal?: AbortSignal,
+): Promise<Page> {
+  let all: Page = { events: [], cursor: query.cursor ?? "", more: true, warnings: [] };
+  for (let pages = 0; all.more && all.events.length < limit && pages < pagesMax; pages++) {
+    const next = { ...query, cursor: all.cursor || undefined, limit: limit - all.events.length };
+    const page = await send<Page>("GET", path, { query: next, signal });
+    const warnings = [...new Set([...all.warnings, ...page.warnings])];
+    all = { ...page, events: [...all.events, ...page.events], warnings };
+  }
+  return all;
 }
 
 /** Waits for the events after those that are shown, and puts them first. */

@@ -3,10 +3,13 @@
 import { segment } from "client/encoding";
 import { useState } from "preact/hooks";
 import { changed, href, type Params } from "../address";
-import { send, useGet } from "../api";
+import { send, useGet, useLoad } from "../api";
 import { Field, Form } from "../form";
 import { count, duration, sum } from "../format";
+import { groupLink, linkList, topicLink, wrapped } from "../links";
+import { ruleFileOf, ruleFiles, type TopicList } from "../own-topics";
 import { type Columns, Loaded, PAGE_ROWS, Table } from "../table";
+import { LAG_MS_MAX } from "./stopped";
 
 interface Member {
   id: string;
@@ -26,7 +29,9 @@ interface Lag {
   member_id: string | null;
 }
 
-interface GroupJson {
+export interface GroupJson {
+  name: string;
+  dead_letters: { failed: number; waiting: number } | null;
   settled: boolean;
   members: Member[];
   partitions: Lag[];
@@ -39,21 +44,31 @@ interface Move {
 }
 
 const MEMBER_COLUMNS: Columns<Member> = {
-  Member: (member) => member.id,
-  Name: (member) => member.name,
+  Member: nameOf,
   Client: (member) => member.client,
-  Topics: (member) => member.topics.join(", "),
+  Topics: (member) => linkList(member.topics, topicLink),
   "Partitions#": (member) => count(member.partition_count),
 };
 
 const LAG_COLUMNS: Columns<Lag> = {
-  Topic: ({ topic }) => <a href={href("topic", { topic })}>{topic}</a>,
+  Topic: ({ topic }) => topicLink(topic),
   "Partition#": (lag) => lag.partition,
-  "Committed#": (lag) => count(lag.committed_offset),
+  "Committed#": ({ topic, partition, committed_offset: from, lag }) =>
+    lag ? (
+      <a href={href("topic", { topic, partitions: partition, from })}>{count(from)}</a>
+    ) : (
+      count(from)
+    ),
   "End#": (lag) => count(lag.end_offset),
   "Lag#": (lag) => count(lag.lag),
   "Lag in time#": (lag) => duration(lag.lag_ms),
-  Member: (lag) => lag.member_id,
+};
+
+const SORT_KEYS = {
+  Group: (group: GroupJson) => group.name,
+  "Lag#": (group: GroupJson) => -records(group),
+  "Lag in time#": (group: GroupJson) => -lagMs(group),
+  "Dead letters#": (group: GroupJson) => -(group.dead_letters?.failed ?? 0),
 };
 
 const MOVE_COLUMNS: Columns<Move> = {
@@ -72,10 +87,6 @@ export function Groups({ params: { after } }: { params: Params }) {
     { after, limit: PAGE_ROWS },
     5_000,
   );
-  const columns: Columns<string> = {
-    Group: (group) => <a href={href("group", { group })}>{group}</a>,
-    State: (group) => <Summary group={group} />,
-  };
   return (
     <>
       <h1>Groups</h1>
@@ -83,7 +94,7 @@ export function Groups({ params: { after } }: { params: Params }) {
         <Loaded of={list}>
           {({ groups, more }) => (
             <>
-              <Table rows={groups} columns={columns} rowKey={String} />
+              <GroupTable names={groups} />
               {more && (
                 <p class="right">
                   <a href={changed({ after: groups.at(-1) })}>Next page</a>
@@ -97,9 +108,25 @@ export function Groups({ params: { after } }: { params: Params }) {
   );
 }
 
+/** With `topic`, the lag is that of this topic alone. */
+export function GroupTable({ names, topic }: { names: string[]; topic?: string }) {
+  const list = useLoad(names.join("\n"), (signal) => describeGroups(names, signal), 5_000);
+  const ofTopic = (group: GroupJson) => ({
+    ...group,
+    partitions: group.partitions.filter((it) => it.topic === (topic ?? it.topic)),
+  });
+  return (
+    <Loaded of={list}>
+      {({ groups }) => <Summaries groups={groups.map(ofTopic)} sortKeys={SORT_KEYS} />}
+    </Loaded>
+  );
+}
+
 export function Group({ params: { group: name = "" } }: { params: Params }) {
   const path = `/v1/groups/${segment(name)}`;
   const group = useGet<GroupJson>(path, {}, 2_000);
+  const members = new Map(group.data?.members.map((member) => [member.id, nameOf(member)]));
+  const lagColumns = { ...LAG_COLUMNS, Member: (lag: Lag) => members.get(lag.member_id ?? "") };
   const remove = () => send("DELETE", path).then(() => location.assign(href("groups")));
   return (
     <>
@@ -108,8 +135,11 @@ export function Group({ params: { group: name = "" } }: { params: Params }) {
         {(group) => (
           <>
             <section>
-              <h2>{summary(group)}</h2>
-              <Table rows={group.partitions} columns={LAG_COLUMNS} />
+              <Summaries groups={[group]} />
+            </section>
+            <section>
+              <h2>Partitions</h2>
+              <Table rows={group.partitions} columns={lagColumns} />
             </section>
             <section>
               <h2>Members</h2>
@@ -129,16 +159,72 @@ export function Group({ params: { group: name = "" } }: { params: Params }) {
   );
 }
 
-function Summary({ group }: { group: string }) {
-  const { data, error } = useGet<GroupJson>(`/v1/groups/${encodeURIComponent(group)}`, {}, 30_000);
-  return <>{error?.message ?? (data ? summary(data) : "…")}</>;
+/** A group that does not answer becomes a warning. */
+export async function describeGroups(names: string[], signal: AbortSignal) {
+  const warnings: string[] = [];
+  const groups = names.map(async (name) => {
+    try {
+      return [await send<GroupJson>("GET", `/v1/groups/${segment(name)}`, { signal })];
+    } catch (error) {
+      warnings.push(`${name}: ${(error as Error).message}`);
+      return [];
+    }
+  });
+  return { groups: (await Promise.all(groups)).flat(), warnings };
 }
 
-function summary({ settled, members, partitions }: GroupJson): string {
-  const bound = partitions.some(({ lag }) => lag === null) ? "at least " : "";
-  const records = count(sum(partitions.map(({ lag }) => lag ?? 0)));
-  const time = duration(Math.max(0, ...partitions.map(({ lag_ms }) => lag_ms ?? 0)));
-  return `Members: ${members.length}${settled ? "" : ", rebalancing"} · Lag: ${bound}${records} records, ${time}`;
+export function letterLink({ name: group, dead_letters }: GroupJson) {
+  if (!dead_letters) return null;
+  return (
+    <a class={dead_letters.failed ? "critical" : undefined} href={href("letters", { group })}>
+      {count(dead_letters.failed)} failed
+    </a>
+  );
+}
+
+function Summaries({ groups, sortKeys }: { groups: GroupJson[]; sortKeys?: typeof SORT_KEYS }) {
+  const topics = useGet<TopicList>("/v1/topics", {}, 30_000);
+  const files = topics.data ? ruleFiles(topics.data) : [];
+  const columns: Columns<GroupJson> = {
+    Group: ({ name }) => groupLink(name),
+    State: (group) => stateOf(group, ruleFileOf(group.name, files)),
+    "Members#": ({ name, members }) =>
+      (ruleFileOf(name, files) ?? name) === name ? count(members.length) : null,
+    Topics: (group) => linkList([...new Set(group.partitions.map((it) => it.topic))], topicLink),
+    "Lag#": (group) =>
+      (group.partitions.some(({ lag }) => lag === null) ? "≥ " : "") + count(records(group)),
+    "Lag in time#": (group) => duration(lagMs(group)),
+    "Dead letters#": letterLink,
+  };
+  return (
+    <Table rows={groups} {...{ columns, sortKeys }} rowKey={(it) => it.name} empty="No groups." />
+  );
+}
+
+function stateOf(group: GroupJson, file?: string) {
+  if (file) return <a href={href("rules", { group: file })}>of rules</a>;
+  if (!group.members.length) {
+    return lagMs(group) ? <b class="critical">stopped</b> : <span class="dim">no members</span>;
+  }
+  if (lagMs(group) >= LAG_MS_MAX) return <b class="critical">behind</b>;
+  return group.settled ? (
+    <span class="good">running</span>
+  ) : (
+    <span class="warning">rebalancing</span>
+  );
+}
+
+function records({ partitions }: GroupJson): number {
+  return sum(partitions.map(({ lag }) => lag ?? 0));
+}
+
+function lagMs({ partitions }: GroupJson): number {
+  return partitions.reduce((most, { lag_ms }) => Math.max(most, lag_ms ?? 0), 0);
+}
+
+/** The id of a member is mostly two UUIDs. */
+function nameOf({ id, name, client }: Member) {
+  return <span title={id}>{wrapped(name ?? `${client} …${id.slice(-6)}`)}</span>;
 }
 
 function Seek({ name, path, topic }: { name: string; path: string; topic?: string }) {
@@ -153,6 +239,7 @@ function Seek({ name, path, topic }: { name: string; path: string; topic?: strin
   return (
     <section aria-label="Seek">
       <h2>Seek</h2>
+      <p>This resets the offsets. Stop the members first.</p>
       <div onInput={() => plan(undefined)}>
         <Form button="Preview" submit={(fields) => seek(fields, true)}>
           <Field label="Topic" name="topic" value={topic} />

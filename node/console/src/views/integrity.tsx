@@ -1,7 +1,7 @@
 // Lists each node's last scrub, and the erasures that are not complete.
 
 import { send, useLoad } from "../api";
-import { bytes, count } from "../format";
+import { bytes, count, time } from "../format";
 import { type Columns, Failure, Table } from "../table";
 
 interface NodeIntegrity {
@@ -27,11 +27,9 @@ interface Report {
 
 const ERASURES_MAX = 50;
 
-const time = (ms: number | null) => (ms === null ? "none yet" : new Date(ms).toLocaleString());
-
 const SCRUB_COLUMNS: Columns<NodeIntegrity> = {
   Node: (node) => node.node_id,
-  "Last scrub": (node) => time(node.scrubbed_ms),
+  "Last scrub": (node) => (node.scrubbed_ms === null ? "none yet" : time(node.scrubbed_ms)),
   Scrubbing: ({ scrub }) =>
     scrub && !scrub.done ? `${bytes(scrub.bytes_done)} of ${bytes(scrub.bytes_total)}` : "–",
   "Repaired#": (node) => count(node.repaired),

@@ -3,14 +3,18 @@
 
 import { resource } from "client/client";
 import { fromBase64 } from "client/encoding";
+import { QuipuError } from "client/errors";
 import type { EventJson, State } from "client/events";
 import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
-import { changed, href, type Params } from "../address";
-import { useGet } from "../api";
-import { count } from "../format";
+import { changed, type Params } from "../address";
+import { send, useGet, useLoad } from "../api";
+import { Form, TextArea } from "../form";
+import { count, time } from "../format";
 import { Json, preview } from "../json";
+import { eventHref, topicLink } from "../links";
 import { type Columns, Loaded, Pager, Table } from "../table";
-import { eventHref } from "./events";
+import { dataOf, Events } from "./events";
+import { EraseKey } from "./keys";
 
 interface Change {
   path: string[];
@@ -25,19 +29,19 @@ const CHANGE_COLUMNS: Columns<Change> = {
   Before: ({ from }) =>
     from === null ? null : (
       <del>
-        <code>{preview(from)}</code>
+        <code class="long">{preview(from)}</code>
       </del>
     ),
   After: ({ to }) =>
     to === null ? null : (
       <ins>
-        <code>{preview(to)}</code>
+        <code class="long">{preview(to)}</code>
       </ins>
     ),
 };
 
 export function Key({ params }: { params: Params }) {
-  const { topic = "", key = "", key_base64 } = params;
+  const { topic = "", key = "", key_base64, fold } = params;
   const [path, query] = resource(topic, key_base64 ? fromBase64(key_base64) : key);
   const head = useGet<{ version: number }>(
     `${path}/events`,
@@ -47,17 +51,25 @@ export function Key({ params }: { params: Params }) {
   return (
     <>
       <h1>
-        <a href={href("topic", { topic })}>{topic}</a> / {key_base64 ?? key}
+        {topicLink(topic)} / {key_base64 ?? key}
       </h1>
-      <Loaded of={head}>
-        {({ version: last }) =>
-          last ? (
-            <Versions {...{ path, query, last }} version={Number(params.version ?? last)} />
-          ) : (
-            <p>This key has no events.</p>
-          )
-        }
-      </Loaded>
+      {head.error instanceof QuipuError && head.error.code === "KEYS_NOT_INDEXED" && key ? (
+        <>
+          <p class="dim">For versions and states, set the topic's keys to indexed.</p>
+          <Events topic={{ name: topic, partitions: 1 }} params={params} />
+        </>
+      ) : (
+        <Loaded of={head}>
+          {({ version: last }) =>
+            last ? (
+              <Versions {...{ path, query, last, fold }} version={Number(params.version ?? last)} />
+            ) : (
+              <p>This key has no events.</p>
+            )
+          }
+        </Loaded>
+      )}
+      <EraseKey topic={topic} of={{ key, key_base64 }} />
     </>
   );
 }
@@ -67,21 +79,30 @@ function Versions({
   query,
   last,
   version,
+  fold,
 }: {
   path: string;
   query: Params;
   last: number;
   version: number;
+  fold?: string;
 }) {
   const first = version - 1 - ((version - 1) % TIMELINE_ROWS);
-  const timeline = useGet<{ events: EventJson[] }>(`${path}/events`, {
-    ...query,
-    after: first,
-    limit: Math.min(TIMELINE_ROWS, Math.max(1, last - first)),
-  });
-  const state = useGet<State<unknown>>(`${path}/state`, { ...query, at: version });
+  const read = (signal: AbortSignal, after = first): Promise<{ events: EventJson[] }> => {
+    const limit = Math.max(1, Math.min(first + TIMELINE_ROWS, last) - after);
+    const call = { query: { ...query, after, limit }, signal };
+    // An erasure has removed the events up to this version.
+    return send<{ events: EventJson[] }>("GET", `${path}/events`, call).catch((error: Error) => {
+      const gone = error instanceof QuipuError ? (error.problem.version ?? 0) : 0;
+      if (gone > after && gone < version) return read(signal, gone);
+      throw error;
+    });
+  };
+  const timeline = useLoad(JSON.stringify([first, last, version]), (signal) => read(signal));
+  const state = useGet<State<unknown>>(`${path}/state`, { ...query, fold, at: version });
   const diff = useGet<{ changes: Change[]; version: number }>(`${path}/diff`, {
     ...query,
+    fold,
     from: version - 1,
     to: version,
   });
@@ -91,14 +112,14 @@ function Versions({
         {count(event.version)}
       </a>
     ),
-    Time: (event) => event.time,
+    Time: (event) => <a href={eventHref(event)}>{time(event.time)}</a>,
     Type: (event) => event.type,
-    "": (event) => <a href={eventHref(event)}>event</a>,
+    "Data*": dataOf,
   };
   return (
     <>
       <Slider last={last} version={version} />
-      <div class="columns">
+      <div class="columns wide-first">
         <section>
           <h2>Timeline</h2>
           <Loaded of={timeline}>{({ events }) => <Table rows={events} columns={columns} />}</Loaded>
@@ -118,7 +139,21 @@ function Versions({
           </section>
           <section>
             <h2>State at version {count(state.data?.version)}</h2>
+            <p class="dim">
+              {fold
+                ? "The fold below has made it from the events."
+                : "The events' data are merged: each field has its last value."}
+            </p>
             <Loaded of={state}>{({ state }) => <Json value={state} open={2} />}</Loaded>
+            <Form button="Fold" submit={(fields) => location.assign(changed(fields))}>
+              <TextArea
+                label="Fold, with one step a line"
+                name="fold"
+                value={fold}
+                rows={3}
+                hint={"events += 1\ntotal += data.amount"}
+              />
+            </Form>
           </section>
         </div>
       </div>

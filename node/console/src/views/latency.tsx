@@ -1,6 +1,6 @@
 // Plots each topic's p99 against its latency target, and lists the work that is held back.
 
-import { send, useLoad } from "../api";
+import { send, useSamples } from "../api";
 import { count, duration } from "../format";
 import { Plot } from "../plot";
 import { type Columns, Failure, Table } from "../table";
@@ -32,7 +32,7 @@ const FLOW_COLUMNS: Columns<Flow & { node_id: number }> = {
 };
 
 export function LatencyTargets() {
-  const { data: reports = [], error } = useLoad("latency", addReport, 3_000);
+  const { samples: reports, error } = useSamples("latency", sample, 3_000, SAMPLES_MAX);
   const last = reports.at(-1);
   if (error) return <Failure error={error} />;
   if (!last) return null;
@@ -66,9 +66,9 @@ export function LatencyTargets() {
   );
 }
 
-async function addReport(signal: AbortSignal, reports: Report[] = []): Promise<Report[]> {
+async function sample(signal: AbortSignal): Promise<Report> {
   const report = await send<Report>("GET", "/v1/latency", { signal, parseJson: JSON.parse });
-  return [...reports.slice(-SAMPLES_MAX), { ...report, time: Date.now() / 1000 }];
+  return { ...report, time: Date.now() / 1000 };
 }
 
 /** That of the slowest node. */

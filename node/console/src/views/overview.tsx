@@ -1,19 +1,21 @@
-// The cluster's health, its nodes, and the state of an upgrade.
+// The cluster's health, what has stopped, its nodes, and the state of an upgrade.
 
-import { useGet } from "../api";
+import { AccessError } from "client/errors";
+import { href } from "../address";
+import { type Loading, useGet } from "../api";
 import { bytes, count } from "../format";
-import { type Columns, Loaded, Table } from "../table";
-import { Backup } from "./backup";
-import { Integrity } from "./integrity";
+import { withCode } from "../links";
+import { type Columns, Failure, Loaded, Table } from "../table";
 import { LatencyTargets } from "./latency";
+import { STOPPAGE_FINDINGS, Stoppages, useStoppages } from "./stopped";
 import { TrafficPlots } from "./traffic";
 
-interface Health {
+export interface Health {
   healthy: boolean;
-  findings: { severity: string; what: string; advice: string }[];
+  findings: { kind: string; severity: string; what: string; advice: string }[];
 }
 
-interface Node {
+export interface Node {
   id: number;
   address: string;
   rack: string | null;
@@ -41,14 +43,33 @@ const NODE_COLUMNS: Columns<Node> = {
 
 export function Overview() {
   const health = useGet<Health>("/v1/health", {}, 3_000);
+  if (health.error instanceof AccessError) {
+    return (
+      <section>
+        <h1>Welcome</h1>
+        <p>
+          You may not describe the cluster, so its health is hidden. Go on to{" "}
+          <a href={href("topics")}>your topics</a> or <a href={href("groups")}>groups</a>.
+        </p>
+      </section>
+    );
+  }
+  return (health.data ?? health.error) ? <Details health={health} /> : <p class="dim">Loading…</p>;
+}
+
+function Details({ health }: { health: Loading<Health> }) {
   const cluster = useGet<{ nodes: Node[]; level: number }>("/v1/nodes", {}, 3_000);
+  const stoppages = useStoppages();
+  const stopped = stoppages.error ? [] : (stoppages.data ?? []);
   return (
     <>
       <section>
         <Loaded of={health.error ? { error: health.error } : health}>
-          {(health) => <Verdict {...health} />}
+          {(health) => <Verdict {...health} hasStoppages={stopped.length > 0} />}
         </Loaded>
+        {!health.error && <Failure error={stoppages.error} />}
       </section>
+      {stopped.length > 0 && <Stoppages rows={stopped} />}
       <TrafficPlots />
       <LatencyTargets />
       <section>
@@ -62,24 +83,25 @@ export function Overview() {
           )}
         </Loaded>
       </section>
-      <Backup />
-      <Integrity />
     </>
   );
 }
 
-function Verdict({ healthy, findings }: Health) {
+function Verdict({ healthy, findings, hasStoppages }: Health & { hasStoppages: boolean }) {
   const isCritical = findings.some((finding) => finding.severity === "critical");
-  const [colour, verdict] = healthy
-    ? ["good", "The cluster is healthy"]
-    : isCritical
-      ? ["critical", "Parts of the cluster are unavailable"]
-      : ["warning", "The cluster serves, but needs attention"];
+  const others = findings.filter(({ kind }) => !STOPPAGE_FINDINGS.includes(kind));
+  const [colour, verdict] = isCritical
+    ? ["critical", "Parts of the cluster are unavailable"]
+    : !healthy
+      ? ["warning", "The cluster needs attention"]
+      : hasStoppages || others.length < findings.length
+        ? ["critical", "The nodes are healthy, but applications have stopped"]
+        : ["good", "The cluster is healthy"];
   return (
     <>
       <h1 class={colour}>{verdict}</h1>
-      {!findings.length && <p class="dim">There is nothing to do.</p>}
-      {findings.map(({ severity, what, advice }) => (
+      {colour === "good" && !findings.length && <p class="dim">There is nothing to do.</p>}
+      {(hasStoppages ? others : findings).map(({ severity, what, advice }) => (
         <p>
           <b class={severity}>{severity}:</b> {what}
           <br />
@@ -100,8 +122,4 @@ function upgradeState(nodes: Node[], level: number): string {
         ? "An upgrade is under way: the nodes run different builds."
         : "No upgrade is under way.";
   return `Feature level ${level}. ${state}`;
-}
-
-function withCode(text: string) {
-  return text.split("`").map((part, index) => (index % 2 ? <code>{part}</code> : part));
 }

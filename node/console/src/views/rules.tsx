@@ -1,99 +1,117 @@
 // The files of rules that have run here, and the flow of one between its topics, with rates and lag.
 
 import { segment } from "client/encoding";
-import { href, type Params } from "../address";
+import { changed, href, type Params } from "../address";
 import { send, useGet, useLoad } from "../api";
-import { compact, count } from "../format";
+import { compact, count, time } from "../format";
+import { wrapped } from "../links";
+import { ruleFiles, type TopicList } from "../own-topics";
 import { type Columns, Loaded, Table } from "../table";
+import { describeGroups, type GroupJson } from "./groups";
+import { isOpen, RuleDetails } from "./rule";
+import { OVERDUE_MS } from "./stopped";
 
-interface Rule {
+export interface Rule {
   name: string;
   kind: string;
   group: string;
   from: string[];
   to: string;
+  definition: Record<string, unknown> | null;
+  next_due_ms?: number | null;
+  open_until_ms?: number | null;
   read_rate?: number;
   lag?: number | null;
   keys?: number;
-  /** A webhook has neither. */
-  emit_rate?: number | null;
+  /** A webhook has none. */
   counts?: Record<"emitted" | "late" | "errors" | "missed", number> | null;
 }
 
-const SUFFIX = ".tasks";
-const BOX = { width: 210, height: 56 };
-const GAP = { x: 56, y: 18 };
+const BOX = { width: 220, height: 56 };
+const GAP = { x: 56, y: 14 };
 
-const COLUMNS: Columns<Rule> = {
-  Rule: ({ name, group }) => <a href={href("group", { group })}>{name}</a>,
-  Kind: ({ kind, group }) =>
-    kind === "webhook" ? <a href={href("letters", { group })}>webhook</a> : kind,
-  "Read/s#": (rule) => compact(rule.read_rate),
-  "Lag#": (rule) => count(rule.lag),
-  "Emitted/s#": (rule) => compact(rule.emit_rate),
-  "Emitted#": (rule) => count(rule.counts?.emitted),
-  "Late#": (rule) => count(rule.counts?.late),
-  "Errors#": (rule) => count(rule.counts?.errors),
-  "Missed#": (rule) => count(rule.counts?.missed),
-  "Keys with state#": (rule) => count(rule.counts && rule.keys),
-};
-
-export function Rules({ params: { group } }: { params: Params }) {
-  return group ? <Flow name={group} /> : <Files />;
+export function Rules({ params: { group, rule } }: { params: Params }) {
+  return group ? <Flow name={group} chosen={rule} /> : <Files />;
 }
 
 function Files() {
-  const list = useGet<{ topics: { name: string }[] }>("/v1/topics", {}, 10_000);
-  const columns: Columns<string> = {
-    Name: (group) => <a href={href("rules", { group })}>{group}</a>,
+  const load = async (signal: AbortSignal) =>
+    describeGroups(ruleFiles(await send<TopicList>("GET", "/v1/topics", { signal })), signal);
+  const list = useLoad("files", load, 5_000);
+  const columns: Columns<GroupJson> = {
+    Name: ({ name }) => <a href={href("rules", { group: name })}>{wrapped(name)}</a>,
+    "Runners#": ({ members }) => members.length || <b class="critical">none</b>,
   };
-  const names = (topics: { name: string }[]) =>
-    topics.flatMap(({ name }) => (name.endsWith(SUFFIX) ? name.slice(0, -SUFFIX.length) : []));
+  const empty = "None yet; quipu run runs a file of rules.";
   return (
     <>
       <h1>Rules</h1>
       <section>
         <Loaded of={list}>
-          {({ topics }) => (
-            <Table
-              rows={names(topics)}
-              columns={columns}
-              empty="None yet; `quipu run` runs a file of rules."
-            />
-          )}
+          {({ groups }) => <Table rows={groups} columns={columns} empty={empty} />}
         </Loaded>
       </section>
     </>
   );
 }
 
-function Flow({ name }: { name: string }) {
+function Flow({ name, chosen }: { name: string; chosen?: string }) {
   const group = `/v1/groups/${segment(name)}`;
   // The console's own parser would keep a rate such as 0.0 as text.
   const measure = (signal: AbortSignal) =>
     send<{ rules: Rule[] }>("GET", `${group}/rules`, { signal, parseJson: JSON.parse });
   const flow = useLoad(name, measure, 1_000);
-  const runners = useGet<{ members: unknown[] }>(group, {}, 2_000);
+  const runners = useGet<{ members: unknown[] }>(group, {}, 2_000).data?.members.length;
+  const columns: Columns<Rule> = {
+    Rule: (rule) => (
+      <a href={changed({ rule: rule.name })} aria-current={rule.name === chosen}>
+        {wrapped(rule.name)}
+      </a>
+    ),
+    Kind: (rule) => rule.kind,
+    State: (rule) => {
+      const problem = problemOf(rule, runners);
+      return problem ? <b class="critical">{problem}</b> : <span class="good">running</span>;
+    },
+    "Read/s#": (rule) => compact(rule.read_rate),
+    "Lag#": ({ group, lag }) => <a href={href("group", { group })}>{count(lag)}</a>,
+    "Emitted#": (rule) => count(rule.counts?.emitted),
+    "Late#": (rule) => count(rule.counts?.late),
+    "Errors#": (rule) => count(rule.counts?.errors),
+    "Missed#": (rule) => count(rule.counts?.missed),
+    "Keys#": (rule) => count(rule.counts && rule.keys),
+    "Next deadline": (rule) => time(rule.next_due_ms),
+  };
   return (
     <>
       <h1>Rules of {name}</h1>
       <Loaded of={flow}>
-        {({ rules }) => (
-          <>
-            <Graph rules={rules} />
-            <section>
-              <h2>Runners: {runners.data?.members.length ?? 0}</h2>
-              <Table rows={rules} columns={COLUMNS} />
-            </section>
-          </>
-        )}
+        {({ rules }) => {
+          const rule = rules.find((rule) => rule.name === chosen);
+          return (
+            <>
+              <section class={runners === 0 ? "alarm" : undefined}>
+                <h2 class={runners === 0 ? "critical" : undefined}>Runners: {count(runners)}</h2>
+                <Table rows={rules} columns={columns} />
+              </section>
+              {rule && <RuleDetails key={chosen} file={name} rule={rule} />}
+              <Graph rules={rules} runners={runners} />
+            </>
+          );
+        }}
       </Loaded>
     </>
   );
 }
 
+function problemOf(rule: Rule, runners?: number): string | undefined {
+  if (runners === 0) return "no runner";
+  if (isOpen(rule)) return "circuit open";
+  if (Date.now() - (rule.next_due_ms ?? Infinity) >= OVERDUE_MS) return "overdue";
+}
+
 /** Each box is one column to the right of the first box that leads to it. */
-function Graph({ rules }: { rules: Rule[] }) {
+function Graph({ rules, runners }: { rules: Rule[]; runners?: number }) {
   type Box = string | Rule;
   const edges = rules.flatMap((rule): [Box, Box][] => [
     ...rule.from.map((topic): [Box, Box] => [topic, rule]),
@@ -117,13 +135,8 @@ function Graph({ rules }: { rules: Rule[] }) {
   }
   const width = heights.length * (BOX.width + GAP.x) - GAP.x;
   return (
-    <section class="graph">
-      <svg
-        width={width}
-        height={Math.max(...heights) * (BOX.height + GAP.y)}
-        role="img"
-        aria-label="Flow"
-      >
+    <section class="graph" aria-label="Flow">
+      <svg width={width} viewBox={`0 0 ${width} ${Math.max(...heights) * (BOX.height + GAP.y)}`}>
         {edges.map(([from, to]) => {
           const [start, end] = [places.get(from)!, places.get(to)!];
           // An arrow that leads back leaves and arrives at the other sides.
@@ -137,12 +150,16 @@ function Graph({ rules }: { rules: Rule[] }) {
         {[...places].map(([box, at]) => (
           <foreignObject {...at} {...BOX}>
             {typeof box === "string" ? (
-              <a href={box.includes("://") ? undefined : href("topic", { topic: box })}>
+              <a href={box.includes("://") ? undefined : href("topic", { topic: box })} title={box}>
                 <b>{box}</b>
                 <small class="dim">{box.includes("://") ? "service" : "topic"}</small>
               </a>
             ) : (
-              <a href={href("group", { group: box.group })} aria-current="true">
+              <a
+                class={problemOf(box, runners) ? "rule alarm" : "rule"}
+                href={changed({ rule: box.name })}
+                title={box.name}
+              >
                 <b>{box.name}</b>
                 <small class="dim">
                   {box.kind} · {compact(box.read_rate)}/s · lag {compact(box.lag)}

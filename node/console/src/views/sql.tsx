@@ -116,7 +116,7 @@ function Result({ answer, ms }: { answer: Answer; ms: number }) {
   return (
     <>
       <Chart {...answer} />
-      <section>
+      <section tabIndex={0} aria-label="Result">
         <p class="dim" role="status">
           {answer.columns.length ? size : (command ?? "No statement")} in {duration(ms)}
         </p>
@@ -142,7 +142,13 @@ function columnsOf({ columns }: Rows) {
     (row) => {
       const value = row[index];
       if (value == null) return <span class="dim">NULL</span>;
-      return kind === "number" || kind === "time" ? value : <div class="value">{value}</div>;
+      return kind === "number" || kind === "time" ? (
+        value
+      ) : (
+        <div class="value" tabIndex={value.length > 200 ? 0 : undefined}>
+          {value}
+        </div>
+      );
     },
   ]);
 }

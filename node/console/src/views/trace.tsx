@@ -1,17 +1,24 @@
-// The graph of an event's causes and effects, laid out as trees by d3-hierarchy.
+// An event's causes and effects, as a tree with one row for each event.
 
 import type { EventJson } from "client/events";
-import { stratify, tree } from "d3-hierarchy";
-import { useLayoutEffect, useRef } from "preact/hooks";
 import type { Params } from "../address";
 import { useGet } from "../api";
-import { Loaded } from "../table";
-import { eventHref } from "./events";
+import { duration, time } from "../format";
+import { eventHref, keyLink, topicLink, wrapped } from "../links";
+import { type Columns, Loaded, Table } from "../table";
+import { dataOf } from "./events";
 
 type Traced = EventJson & { cause?: number };
 
-const BOX = { width: 330, height: 56 };
-const GAP = 26;
+interface Row {
+  event: Traced;
+  number: number;
+  depth: number;
+  cause?: Row;
+}
+
+/** In pixels. A deep tree gets smaller steps. */
+const INDENT = { step: 20, most: 200 };
 
 export function Trace({ params: { id = "" } }: { params: Params }) {
   const trace = useGet<{ events: Traced[]; truncated: boolean }>("/v1/trace", { id });
@@ -20,61 +27,62 @@ export function Trace({ params: { id = "" } }: { params: Params }) {
       <h1>Trace of {id}</h1>
       <Loaded of={trace}>
         {({ events, truncated }) => (
-          <>
+          <section class="trace">
             <p class={truncated ? "notice warning" : "dim"}>
               {truncated && "Only the first "}
               {events.length} events, each below its cause.
             </p>
-            <Graph events={events} id={id} />
-          </>
+            <Tree rows={depthFirst(events)} id={id} />
+          </section>
         )}
       </Loaded>
     </>
   );
 }
 
-function Graph({ events, id }: { events: Traced[]; id: string }) {
-  const box = useRef<HTMLElement>(null);
-  useLayoutEffect(() => {
-    box.current
-      ?.querySelector("[aria-current=true]")
-      ?.scrollIntoView({ block: "center", inline: "center" });
-  }, []);
-  // The index -1 is a hidden root above the events without a cause.
-  const parent = (index: number) => (index < 0 ? null : String(events[index]?.cause ?? -1));
-  const root = stratify<number>().id(String).parentId(parent)([-1, ...events.keys()]);
-  const layout = tree<number>()
-    .nodeSize([BOX.width + GAP, BOX.height + GAP])
-    .separation(() => 1);
-  const nodes = layout(root)
-    .descendants()
-    .slice(1)
-    .sort((one, other) => one.data - other.data);
-  const left = Math.min(...nodes.map((node) => node.x)) - BOX.width / 2;
-  const width = Math.max(...nodes.map((node) => node.x)) + BOX.width / 2 - left;
-  const height = Math.max(...nodes.map((node) => node.y)) - GAP;
-  return (
-    <section class="graph" ref={box}>
-      <svg width={width} height={height} viewBox={`${left} ${BOX.height + GAP} ${width} ${height}`}>
-        {nodes.map(({ x, y, data, depth, parent }) => {
-          const event = events[data]!;
-          return (
-            <>
-              {depth > 1 && (
-                <path d={`M${parent?.x} ${y - GAP - 2}v${GAP / 2}H${x}V${y}m-4 -5l4 5l4 -5`} />
-              )}
-              <foreignObject x={x - BOX.width / 2} y={y} {...BOX}>
-                <a href={eventHref(event)} aria-current={event.id === id}>
-                  <b>{event.type ?? event.id}</b>
-                  <small class="dim">
-                    {[event.topic, event.key, event.time].filter(Boolean).join(" · ")}
-                  </small>
-                </a>
-              </foreignObject>
-            </>
-          );
-        })}
-      </svg>
-    </section>
-  );
+function Tree({ rows, id }: { rows: Row[]; id: string }) {
+  const step = Math.min(INDENT.step, INDENT.most / Math.max(...rows.map((row) => row.depth)));
+  const columns: Columns<Row> = {
+    "No.#": (row) => row.number,
+    Event: ({ event, depth }) => (
+      <div class={depth ? "effect" : undefined} style={{ marginLeft: depth * step }}>
+        <a href={eventHref(event)} aria-current={event.id === id}>
+          {wrapped(event.type ?? event.id ?? "event")}
+        </a>
+      </div>
+    ),
+    "Cause#": (row) => row.cause?.number,
+    "Topic and key": ({ event }) => (
+      <>
+        <div>{topicLink(event.topic)}</div>
+        <div>{keyLink(event.topic, event)}</div>
+      </>
+    ),
+    Time: ({ event, cause }) => {
+      const delayMs = Date.parse(event.time ?? "") - Date.parse(cause?.event.time ?? "");
+      return (
+        <>
+          {time(event.time)}
+          {delayMs >= 0 && <div class="dim">{duration(delayMs)} after its cause</div>}
+        </>
+      );
+    },
+    "Data*": ({ event }) => dataOf(event),
+  };
+  return <Table rows={rows} columns={columns} pageRows={rows.length} />;
+}
+
+function depthFirst(events: Traced[]): Row[] {
+  const effects = new Map<number | undefined, number[]>();
+  events.forEach(({ cause }, index) => effects.set(cause, [index, ...(effects.get(cause) ?? [])]));
+  const rows: Row[] = [];
+  const open: [number, Row?][] = (effects.get(undefined) ?? []).map((index) => [index]);
+  for (let next = open.pop(); next; next = open.pop()) {
+    const [index, cause] = next;
+    const depth = cause ? cause.depth + 1 : 0;
+    const row = { event: events[index]!, number: rows.length + 1, depth, cause };
+    rows.push(row);
+    open.push(...(effects.get(index) ?? []).map((effect): [number, Row] => [effect, row]));
+  }
+  return rows;
 }

@@ -1,6 +1,6 @@
 // Plots rates and latency, from the differences between the nodes' counters.
 
-import { send, useLoad } from "../api";
+import { send, useSamples } from "../api";
 import { bytes, compact, duration, sum } from "../format";
 import { Plot } from "../plot";
 import { Failure } from "../table";
@@ -22,7 +22,7 @@ interface Sample {
 const SAMPLES_MAX = 300;
 
 export function TrafficPlots() {
-  const { data: samples = [], error } = useLoad("traffic", addSample, 1_000);
+  const { samples, error } = useSamples("traffic", sample, 1_000, SAMPLES_MAX);
   const points = samples.slice(1).map((sample, index) => between(samples[index]!, sample));
   const times = points.map((point) => point.time);
   const of = (name: keyof (typeof points)[0]) => points.map((point) => point[name]);
@@ -51,12 +51,12 @@ export function TrafficPlots() {
   );
 }
 
-async function addSample(signal: AbortSignal, samples: Sample[] = []): Promise<Sample[]> {
+async function sample(signal: AbortSignal): Promise<Sample> {
   const { nodes } = await send<{ nodes: Counters[] }>("GET", "/v1/traffic", {
     signal,
     parseJson: JSON.parse,
   });
-  return [...samples.slice(-SAMPLES_MAX), { time: Date.now() / 1000, nodes }];
+  return { time: Date.now() / 1000, nodes };
 }
 
 function between(before: Sample, { time, nodes }: Sample) {

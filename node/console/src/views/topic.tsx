@@ -1,0 +1,162 @@
+// One topic with its tabs. `events`, `keys` and `settings` have the larger ones.
+
+import { resource } from "client/client";
+import { uuid } from "client/encoding";
+import type { Appended } from "client/events";
+import { changed, href, type Params } from "../address";
+import { send, sendWithRetries, useGet } from "../api";
+import { Field, Form, TextArea } from "../form";
+import { bytes, compact, count } from "../format";
+import { type Columns, Loaded, PAGE_ROWS, Pager, Table } from "../table";
+import { Events } from "./events";
+import { GroupTable } from "./groups";
+import { Keys } from "./keys";
+import { Settings } from "./settings";
+import { useTopics } from "./topics";
+
+interface TopicJson {
+  name: string;
+  partitions: number;
+  replicas: number;
+  settings: Record<string, string>;
+}
+
+interface Partition {
+  partition: number;
+  leader: number | null;
+  replicas: number[];
+  start_offset: number | null;
+  end_offset: number | null;
+  bytes: number | null;
+}
+
+export interface TabProps {
+  topic: TopicJson;
+  path: string;
+  params: Params;
+  reload: () => void;
+}
+
+const TABS = { Events, Keys, Partitions, Consumers, Settings, Append };
+
+const PARTITION_COLUMNS: Columns<Partition> = {
+  Partition: ({ partition }) => (
+    <a href={changed({ tab: null, first: null, partitions: partition })}>{partition}</a>
+  ),
+  Leader: ({ leader }) => leader ?? <b class="critical">none</b>,
+  Replicas: (partition) => partition.replicas.join(", "),
+  "First offset#": (partition) => count(partition.start_offset),
+  "End offset#": (partition) => count(partition.end_offset),
+  "Size#": (partition) => bytes(partition.bytes),
+};
+
+export function Topic({ params }: { params: Params }) {
+  const [path] = resource(params.topic ?? "");
+  const loading = useGet<TopicJson>(path);
+  const usage = useTopics().data?.topics.find(({ name }) => name === params.topic)?.usage;
+  const tabs = Object.entries(TABS);
+  const Tab = tabs.find(([name]) => name === params.tab)?.[1] ?? Events;
+  return (
+    <>
+      <div class="title">
+        <h1>{params.topic}</h1>
+        {usage && (
+          <span class="dim">
+            {count(usage.records)} records · {bytes(usage.bytes)}
+            {usage.rate !== null && ` · ${compact(usage.rate)} a second`}
+          </span>
+        )}
+      </div>
+      <nav aria-label="Topic">
+        {tabs.map(([tab, view]) => (
+          <a href={href("topic", { topic: params.topic, tab })} aria-current={view === Tab}>
+            {tab}
+          </a>
+        ))}
+      </nav>
+      <Loaded of={loading}>
+        {(topic) => <Tab {...{ topic, path, params }} reload={loading.reload} />}
+      </Loaded>
+    </>
+  );
+}
+
+function Partitions({ topic, path, params, reload }: TabProps) {
+  const first = Number(params.first ?? 0);
+  const list = useGet<{ partitions: Partition[] }>(
+    `${path}/partitions`,
+    { from: first, limit: PAGE_ROWS },
+    3_000,
+  );
+  const add = async ({ count }: Params) => {
+    await send("POST", `${path}/partitions`, { body: JSON.stringify({ count: Number(count) }) });
+    [reload, list.reload].forEach((again) => again());
+    return `The topic has ${count} partitions.`;
+  };
+  return (
+    <>
+      <section>
+        <Loaded of={list}>
+          {(list) => <Table rows={list.partitions} columns={PARTITION_COLUMNS} />}
+        </Loaded>
+        <Pager
+          first={first}
+          total={topic.partitions}
+          choose={(first) => location.assign(changed({ first }))}
+        />
+      </section>
+      <section>
+        <h2>Add partitions</h2>
+        {topic.settings.keys === "indexed" ? (
+          <p>A topic with indexed keys can't get more, because a key must stay in its partition.</p>
+        ) : (
+          <>
+            <p>Later events of a key may go to another partition. None can be removed again.</p>
+            <Form button="Add" submit={add} confirm={topic.name}>
+              <Field label="Partitions in all" name="count" type="number" required />
+            </Form>
+          </>
+        )}
+      </section>
+    </>
+  );
+}
+
+function Consumers({ topic: { name } }: TabProps) {
+  const list = useTopics();
+  return (
+    <section>
+      <Loaded of={list}>
+        {({ topics }) => {
+          const groups = topics.find((topic) => topic.name === name)?.usage?.groups;
+          return groups ? <GroupTable names={groups} topic={name} /> : <p>Not measured yet.</p>;
+        }}
+      </Loaded>
+    </section>
+  );
+}
+
+function Append({ topic }: TabProps) {
+  // The data is sent as it was typed, so that no number is rounded.
+  const append = async ({ key, type, version, data }: Params) => {
+    const [path, query] = resource(topic.name, key);
+    const headers = { "idempotency-key": uuid(), ...(version && { "if-match": version }) };
+    const call = { query: { ...query, type }, headers, body: data };
+    const { events } = await sendWithRetries<Appended>("POST", `${path}/events`, call);
+    const places = events.map(
+      ({ duplicate, partition, offset }) =>
+        `${duplicate ? "Already in" : "Appended to"} partition ${partition} at offset ${offset}.`,
+    );
+    return places.join("\n") || "The list has no events.";
+  };
+  return (
+    <section>
+      <Form button="Append" submit={append}>
+        <Field label="Key" name="key" wide />
+        <Field label="Type" name="type" hint="order.paid" wide />
+        <Field label="Expected version" name="version" hint="any" />
+        <TextArea label="Data, as JSON" name="data" rows={8} required />
+      </Form>
+    </section>
+  );
+}
