@@ -153,8 +153,9 @@ def test_a_decision_runs_again_if_its_topic_is_created_again_during_its_append(c
         balances.refuseAnIdTwice = async ([{{ data }}]) => {{
             if (data !== 2) return;
             await client.transport.call("DELETE", "/v1/topics/{topic}");
-            await client.createTopic("{topic}");
-            await client.append("{topic}", [4, 5].map((data) => ({{ type: "t", data }})), {{ key: "k" }});
+            await client.createTopic("{topic}", {{ settings: {{ keys: "indexed" }} }});
+            const events = [4, 5].map((data) => ({{ type: "t", data }}));
+            await client.append("{topic}", events, {{ key: "k" }});
         }};
         await client.decide(async (it) =>
             it.append(balances, "k", {{ type: "t", data: -(await it.load(balances, "k")) }}));

@@ -93,7 +93,7 @@ function Details(status: Status) {
       {gaps.slice(-TOPICS_MAX).map((gap) => (
         <p class="dim">{describe(gap)}</p>
       ))}
-      <Table rows={largest} columns={COLUMNS} />
+      <Table rows={largest} columns={COLUMNS} empty="No topics." />
       {topics.length > TOPICS_MAX && (
         <p class="dim">These are the largest of {count(topics.length)} topics.</p>
       )}

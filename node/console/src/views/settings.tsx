@@ -15,18 +15,25 @@ const MEANINGS = new Map(
     "retention.bytes": "How much of each partition is kept.",
     "cleanup.policy": "delete: retention applies. compact: each key's last event stays.",
     "max.batch.bytes": "The largest batch, and so the largest event.",
-    "checkpoint.bytes": "Retention deletes in steps of this size. Fixed.",
-    "checkpoint.ms": "Retention deletes in steps of this time. Fixed.",
+    "checkpoint.bytes": "Retention deletes in steps of this size.",
+    "checkpoint.ms": "Retention deletes in steps of this time.",
     keys: "indexed: keys have versions and states. It can't be turned off.",
     events: "indexed: events can be traced by their ids.",
-    ids: "unique: an event with a known id is not appended again. Fixed.",
-    "ids.window.ms": "How long ids are remembered. Fixed.",
+    ids: "unique: an event with a known id is not appended again.",
+    "ids.window.ms": "How long ids are remembered.",
+    "expected.version.header": "renamed: a copy of an event does not carry its condition.",
+    "message.timestamp.type": "Whether events keep the producer's time, or get that of the append.",
+    "message.timestamp.before.max.ms": "How far a producer's time may lie in the past.",
+    "message.timestamp.after.max.ms": "How far a producer's time may lie in the future.",
     partitioner: "The hash that chooses a key's partition.",
     accept: "A condition that every appended event must meet.",
     "latency.p99": "The latency target of appends.",
     "remote.storage.enable": "Whether old events move to the object store.",
   }),
 );
+
+/** These are chosen when the topic is created. */
+const FIXED = /^(checkpoint|ids)\b/;
 
 export function Settings({ topic, path, reload }: TabProps) {
   const [edited, edit] = useState<string>();
@@ -52,11 +59,14 @@ export function Settings({ topic, path, reload }: TabProps) {
         <span title={value}>{wrapped(showSetting(name, value))}</span>
       ),
     Meaning: ([name]) => <span class="long dim">{MEANINGS.get(name)}</span>,
-    Actions: ([name]) => (
-      <button class="small" onClick={() => edit(name === edited ? undefined : name)}>
-        {name === edited ? "Cancel" : "Change"}
-      </button>
-    ),
+    Actions: ([name]) =>
+      FIXED.test(name) ? (
+        <span class="dim">fixed</span>
+      ) : (
+        <button class="small" onClick={() => edit(name === edited ? undefined : name)}>
+          {name === edited ? "Cancel" : "Change"}
+        </button>
+      ),
   };
   const remove = () => send("DELETE", path).then(() => location.assign(href("topics")));
   return (
