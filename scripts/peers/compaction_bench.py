@@ -125,6 +125,8 @@ class Plan:
         system = QuipuForKafka(self.binaries / "quipu")
         with self.running(system) as (servers, tools):
             cluster = Cluster(self.binaries, system, servers)
+            # The balancer would give each leadership back to the preferred node.
+            cluster.quipu("cluster", "set", "balance=off")
             cluster.create(TOPIC)
             yield cluster, tools
 
