@@ -169,7 +169,9 @@ def test_the_flights_can_be_explored_by_keyboard(cluster, flights, page):
     review(page, "key")
     page.get_by_label("Fold, with").fill("events += 1")
     page.get_by_role("button", name="Fold").press("Enter")
-    expect(page.locator("section", has_text="State at").locator(".json")).to_contain_text("events: 3")
+    expect(page.locator("section", has_text="State at").locator(".json")).to_contain_text(
+        "events: 3"
+    )
 
     enter(page, "Event id", FLIGHT)
     expect(page.locator(".trace td:nth-child(2)")).to_have_text(

@@ -1,4 +1,4 @@
-"""The tasks of an on-call day in the console, with names and errors that are as long as they get."""
+"""The tasks of an on-call day in the console, also with very long names and errors."""
 
 import csv
 import json
@@ -58,6 +58,10 @@ def test_a_topic_is_created_changed_and_given_partitions(cluster, page):
     link(page, "Settings")
     expect(row(page, "retention.ms").first).to_contain_text("7 d")
     expect(row(page, "retention.bytes").first).to_contain_text("no limit")
+    press(row(page, "retention.ms"), "Change")
+    enter(page, "New value", "7")
+    expect(page.get_by_role("alert")).to_contain_text("Give 7 a unit")
+    page.on("dialog", lambda dialog: dialog.accept())
     for name, shown, stored in [
         ("retention.bytes", "3 GiB", str(3 << 30)),
         ("retention.ms", "no limit", "-1"),
@@ -96,6 +100,12 @@ def test_events_of_several_topics_are_found_by_time_copied_and_exported(cluster,
     expect(data).to_have_text(["2", "1", "0"])
     page.get_by_label("Order").select_option("Oldest first")
     expect(data.first).to_have_text("3")
+    enter(page, "Contains the text", "K5")
+    expect(data).to_have_text(["5", *map(str, range(50, 60))])
+    page.goto(f"{cluster.urls[0]}/#/topic?topic={topics[0]}")
+    expect(data).to_have_count(30)
+    enter(page, "a position", "@-1h")
+    expect(data).to_have_text([str(number) for number in range(0, 60, 2)])
 
     link(page, "k4")
     expect(data).to_have_text(["4"])
@@ -109,9 +119,12 @@ def test_an_erased_key_shows_only_its_later_events(cluster, page):
     page.goto(f"{cluster.urls[0]}/#/key?topic={topic}&key=ada")
     expect(page.locator("main")).to_contain_text('name: "Ada"')
     enter(page, "to confirm", "ada")
+    expect(page.locator("main")).to_contain_text("up to version 3 were erased")
     expect(page.locator("main")).not_to_contain_text('"Ada"')
     cluster.quipu("append", topic, "--key", "ada", input='{"name":"Bea"}\n')
-    expect(page.locator("section", has_text="Timeline").locator("tbody tr")).to_contain_text(["Bea"])
+    expect(page.locator("section", has_text="Timeline").locator("tbody tr")).to_contain_text(
+        ["Bea"]
+    )
 
 
 def test_long_names_long_errors_and_a_deep_trace_stay_in_sight(cluster, page):
@@ -127,7 +140,8 @@ def test_long_names_long_errors_and_a_deep_trace_stay_in_sight(cluster, page):
 
     page.goto(cluster.urls[0])
     expect(page.locator("h1")).to_contain_text("applications have stopped")
-    expect(row(page, "Handler")).to_contain_text("Dead letters: 3")
+    expect(row(page, "Handler").first).to_contain_text(LONG[:150])
+    expect(row(page, "Dead letters: 3")).to_be_visible()
     expect(row(page, "No members")).to_contain_text("is 1, or")
     review(page, "stopped")
     link(page, "Topics")
@@ -142,7 +156,7 @@ def test_long_names_long_errors_and_a_deep_trace_stay_in_sight(cluster, page):
         link(page, tab)
         expect(page.locator("tbody tr").first).to_be_visible()
         review(page, f"long-{tab.lower()}")
-    link(page, "3 failed")
+    link(page, "3 failed 47 waiting")
     expect(page.get_by_role("button", name="Retry", exact=True).first).to_be_in_viewport()
     review(page, "long-letters")
     link(page, f"{LONG}0")
@@ -177,7 +191,7 @@ def test_a_rule_shows_its_definition_deadlines_and_circuit(cluster, page):
             review(page, "rule")
             link(page, "notify")
             expect(row(page, "Circuit").last).to_contain_text("the service fails")
-            assert "SECRET\"" not in page.content() and "key=" not in page.content()
+            assert 'SECRET"' not in page.content() and "key=" not in page.content()
         finally:
             runner.kill()
     link(page, "Overview")

@@ -103,8 +103,10 @@ export function Field(props: {
   required?: boolean;
   type?: "password" | "number" | "datetime-local";
   suggestions?: string[];
+  focused?: boolean;
 }) {
   const [input, list] = [useValue<HTMLInputElement>(props.value), useId()];
+  useLayoutEffect(() => void (props.focused && input.current?.select()), []);
   const attributes = {
     type: props.type,
     step: props.type === "datetime-local" ? 1 : undefined,

@@ -25,6 +25,16 @@ export function time(value: string | Maybe): string {
     : local.toISOString().slice(0, -1).replace("T", " ");
 }
 
+/** The position that the user has typed, or that of the time in a picker. */
+export function positionOf(typed?: string, picked?: string): string | undefined {
+  if (typed && picked) throw new Error("Give a time or a position, not both.");
+  // A node would take it as UTC, unlike the times on the page.
+  if (/@\d{4}-\d\d-\d\d([T ][\d:.]+)?$/.test(typed ?? "")) {
+    throw new Error("Use the field for the time, or end the time with its zone, such as Z.");
+  }
+  return picked ? `event@${new Date(picked).getTime()}` : typed;
+}
+
 function scaled(value: Maybe, units: Record<string, number>): string {
   if (value == null) return "–";
   const [name, size] = Object.entries(units).reduce((best, unit) =>

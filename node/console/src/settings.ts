@@ -17,12 +17,15 @@ export function showSetting(name: string, value: string): string {
   return unit ? `${+value / unit[1]} ${unit[0]}` : value;
 }
 
-/** Leaves what it does not understand to the node. */
+/** Refuses a time or size without a unit. Leaves what it does not understand to the node. */
 export function parseSetting(name: string, text: string): string {
   if (text.trim() === NO_LIMIT) return noLimit(name);
   if (text.trim() === AS_RETENTION) return "-2";
   const [, number, unit = ""] = /^\s*(\d+(?:\.\d+)?) *(\w+)\s*$/.exec(text) ?? [];
   const units = { ...unitsOf(name), ...(name.includes(".bytes") && DECIMAL_BYTE_UNITS) };
+  if (Object.keys(units).length && /^\s*[1-9]\d*\s*$/.test(text)) {
+    throw new Error(`Give ${text} a unit: ${Object.keys(units).join(", ")}.`);
+  }
   const size = new Map(Object.entries(units)).get(unit);
   return size ? String(Math.round(Number(number) * size)) : text;
 }

@@ -84,6 +84,9 @@ impl Session {
             let search = Search { session: self, topics: &end.topics, filter, limit };
             let sources = search.find(sources.collect()).boxed().await?;
             let (mut warnings, undecided_count) = left_out.take();
+            // A fetch goes on past the end of its window, and counts there too.
+            let searched = sources.iter().map(|it| it.searched.end - it.searched.start);
+            let undecided_count = undecided_count.min(searched.sum());
             let counts = newest(&sources, limit);
             let (records, infos) = search.read(&sources, &counts).boxed().await?;
             let mut has_more = false;

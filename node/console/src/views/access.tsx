@@ -198,7 +198,7 @@ function Quotas({ quotas }: Tables) {
   };
   const set = ({ holder, ...texts }: Params) => {
     const limits = Object.entries(texts).flatMap(([name, text]) =>
-      text ? [[name, Number(parseSetting("quota.bytes", text))] as const] : [],
+      text ? [[name, Number(parseSetting(`quota.${name}`, text))] as const] : [],
     );
     if (!limits.length || limits.some(([, limit]) => !(limit >= 1))) {
       throw new Error("Give at least one limit, such as 10 MB or 500.");

@@ -110,11 +110,8 @@ function Letters({ group, cursor }: { group: string; cursor?: string }) {
         {(page) => (
           <section>
             <h2>{summary(page)}</h2>
-            <Table rows={page.letters} columns={columns} rowKey={({ origin }) => origin} />
-            {page.cursor && (
-              <p>
-                <a href={changed({ cursor: page.cursor })}>Next page</a>
-              </p>
+            {page.counts.retry > 0 && (
+              <p>A retry happens only while a handler of the group runs.</p>
             )}
             {page.counts.failed > 1 && (
               <div class="row">
@@ -123,6 +120,12 @@ function Letters({ group, cursor }: { group: string; cursor?: string }) {
                   Drop all
                 </Action>
               </div>
+            )}
+            <Table rows={page.letters} columns={columns} rowKey={({ origin }) => origin} />
+            {page.cursor && (
+              <p>
+                <a href={changed({ cursor: page.cursor })}>Next page</a>
+              </p>
             )}
           </section>
         )}

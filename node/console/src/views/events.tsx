@@ -3,11 +3,12 @@
 import { resource } from "client/client";
 import type { EventJson } from "client/events";
 import { stringifyJson } from "client/json";
+import { useState } from "preact/hooks";
 import { changed, href, type Params } from "../address";
 import { send, useGet, useLoad } from "../api";
 import { saveEvents } from "../export";
 import { Action, Choice, CopyButton, Field, Form } from "../form";
-import { count, time } from "../format";
+import { count, positionOf, time } from "../format";
 import { Json } from "../json";
 import { eventHref, keyLink, topicLink } from "../links";
 import { type Columns, Loaded, PAGE_ROWS, Table } from "../table";
@@ -20,7 +21,7 @@ export interface Page {
 }
 
 interface EventsProps {
-  topic: { name: string; partitions: number };
+  topic: { name: string; partitions: number; settings?: Params };
   params: Params;
   columns?: Columns<EventJson>;
 }
@@ -29,6 +30,8 @@ interface EventsProps {
 const PARTITIONS_DEFAULT = 256;
 /** A filter may leave a page empty, so a view reads up to so many. */
 const PAGES_MAX = 5;
+/** The size of a page in which the browser looks for a text. */
+const SEARCHED_EVENTS = 500;
 const EXPORT = { events: 10_000, pages: 100 };
 const ORDERS = { newest: "Newest first", oldest: "Oldest first" };
 
@@ -42,17 +45,12 @@ const EVENT_COLUMNS: Columns<EventJson> = {
   Key: (event) => keyLink(event.topic, event),
   Type: (event) => event.type,
   "Data*": dataOf,
-  Actions: (event) => (
-    <div class="actions">
-      <CopyButton text={() => stringifyJson(event)} />
-      {event.id && <a href={href("trace", { id: event.id })}>Trace</a>}
-    </div>
-  ),
 };
 
 export function Events({ topic, params, columns }: EventsProps) {
-  const { where, key, from, at, also, cursor, live } = params;
-  const order = params.order ?? (from ? "oldest" : "newest");
+  const { where, key, text, from, at, also, cursor, live } = params;
+  const [isEdited, setEdited] = useState(false);
+  const order = from ? "oldest" : (params.order ?? "newest");
   const partitions =
     params.partitions ??
     (topic.partitions > PARTITIONS_DEFAULT ? `0-${PARTITIONS_DEFAULT - 1}` : undefined);
@@ -62,14 +60,23 @@ export function Events({ topic, params, columns }: EventsProps) {
     where: ofKey && where ? `(${where}\n) && ${ofKey}` : (ofKey ?? where),
     partitions,
   };
-  const query = { ...source, from: at ? `event@${at}` : from, backward: `${order === "newest"}` };
+  const query = {
+    ...source,
+    text,
+    from: at ? `event@${at}` : from,
+    backward: `${order === "newest"}`,
+  };
   const load = (signal: AbortSignal, shown?: Page) =>
     live
-      ? follow(path, { ...source, from: "-5" }, signal, shown)
-      : readPages(path, { ...query, cursor }, PAGE_ROWS, PAGES_MAX, signal);
+      ? follow(path, { ...source, text, from: "-5" }, signal, shown)
+      : readPages(path, { ...query, cursor }, PAGE_ROWS, text ? 4 * PAGES_MAX : PAGES_MAX, signal);
   const page = useLoad(JSON.stringify([path, query, cursor, live]), load, live ? 200 : undefined);
   const read = ({ at, ...fields }: Params) => {
-    if (at && fields.from) throw new Error("Give a time or a position, not both.");
+    positionOf(fields.from, at);
+    // As the column of offsets has it.
+    const [, partitions, from] = /^(\d+):(\d+)$/.exec(fields.from ?? "") ?? [];
+    if (from) Object.assign(fields, { partitions, from });
+    setEdited(false);
     const next = changed({ ...fields, at: at && new Date(at).getTime(), cursor: null });
     if (next === location.hash) page.reload();
     location.assign(next);
@@ -83,31 +90,42 @@ export function Events({ topic, params, columns }: EventsProps) {
   const shownColumns = columns ?? {
     ...(also && { Topic: (event: EventJson) => topicLink(event.topic) }),
     ...EVENT_COLUMNS,
+    Actions: (event: EventJson) => (
+      <div class="actions">
+        <CopyButton text={() => stringifyJson(event)} />
+        {topic.settings?.events === "indexed" && event.id && (
+          <a href={href("trace", { id: event.id })}>Trace</a>
+        )}
+      </div>
+    ),
   };
   return (
     <section>
-      <Form button="Read" submit={read}>
-        <div class="row fields">
-          <Field label="Key" name="key" value={key} />
+      <div onInput={() => setEdited(true)}>
+        <Form button="Read" submit={read}>
+          <div class="row fields">
+            <Field label="Key" name="key" value={key} />
+            <Field label="Contains the text" name="text" value={text} />
+            <Field
+              label="Filter"
+              name="where"
+              value={where}
+              hint='type == "order.paid" && data.amount > 100'
+              wide
+            />
+            <Field label="Also these topics" name="also" value={also} hint="payments, refunds" />
+          </div>
+          <Choice label="Order" name="order" value={order} options={ORDERS} submits />
           <Field
-            label="Filter"
-            name="where"
-            value={where}
-            hint='type == "order.paid" && data.amount > 100'
-            wide
+            label={order === "newest" ? "Before this time" : "From this time"}
+            name="at"
+            type="datetime-local"
+            value={at && time(Number(at)).slice(0, 19)}
           />
-          <Field label="Also these topics" name="also" value={also} hint="payments, refunds" />
-        </div>
-        <Choice label="Order" name="order" value={order} options={ORDERS} submits />
-        <Field
-          label={order === "newest" ? "Before this time" : "From this time"}
-          name="at"
-          type="datetime-local"
-          value={at && time(Number(at)).slice(0, 19)}
-        />
-        <Field label="Or a position" name="from" value={from} hint="17, -5, @-1h" />
-        <Field label="Partitions" name="partitions" value={partitions} hint="all" />
-      </Form>
+          <Field label="Or from a position" name="from" value={from} hint="0:17, -5, @-1h" />
+          <Field label="Partitions" name="partitions" value={partitions} hint="all" />
+        </Form>
+      </div>
       <div class="row tools">
         <a href={changed({ live: live ? null : 1, cursor: null })}>
           {live ? "Stop following" : "Follow live"}
@@ -115,8 +133,14 @@ export function Events({ topic, params, columns }: EventsProps) {
         {live && (
           <span class="dim">{page.data?.more ? "Catching up" : "The newest events are first"}</span>
         )}
-        <Action run={() => save("jsonl")}>Export JSON</Action>
-        <Action run={() => save("csv")}>Export CSV</Action>
+        {isEdited ? (
+          <span class="dim">Press Read to apply the fields.</span>
+        ) : (
+          <>
+            <Action run={() => save("jsonl")}>Export JSON</Action>
+            <Action run={() => save("csv")}>Export CSV</Action>
+          </>
+        )}
       </div>
       <Loaded of={page}>
         {({ events, cursor: next, more }) => (
@@ -172,6 +196,7 @@ export function OneEvent({ params: { topic = "", partition, offset } }: { params
 }
 
 export function dataOf({ data, data_base64, error }: EventJson) {
+  if (data === undefined && data_base64 === undefined && !error) return <i>no value</i>;
   return (
     <>
       <Json value={data_base64 === undefined ? data : { data_base64 }} />
@@ -180,30 +205,42 @@ export function dataOf({ data, data_base64, error }: EventJson) {
   );
 }
 
-/** Reads until it has `limit` events, or has made `pagesMax` calls. */
+/** Reads until it has `limit` events, or has made `pagesMax` calls. The browser looks for `text`. */
 export async function readPages(
   path: string,
-  query: Params,
+  { text, ...query }: Params,
   limit: number,
   pagesMax: number,
   signal?: AbortSignal,
 ): Promise<Page> {
   let all: Page = { events: [], cursor: query.cursor ?? "", more: true, warnings: [] };
   for (let pages = 0; all.more && all.events.length < limit && pages < pagesMax; pages++) {
-    const next = { ...query, cursor: all.cursor || undefined, limit: limit - all.events.length };
+    const wanted = text ? SEARCHED_EVENTS : limit - all.events.length;
+    const next = { ...query, cursor: all.cursor || undefined, limit: wanted };
     const page = await send<Page>("GET", path, { query: next, signal });
     const warnings = [...new Set([...all.warnings, ...page.warnings])];
-    all = { ...page, events: [...all.events, ...page.events], warnings };
+    all = { ...page, events: [...all.events, ...containing(text, page.events)], warnings };
   }
   return all;
 }
 
+/** In the key, the type, the headers or the data, whatever its case. */
+function containing(text: string | undefined, events: EventJson[]): EventJson[] {
+  const has = (value: unknown) =>
+    (typeof value === "string" ? value : stringifyJson(value ?? "")).toLowerCase().includes(wanted);
+  const wanted = text?.toLowerCase() ?? "";
+  return text ? events.filter((it) => [it.key, it.type, it.headers, it.data].some(has)) : events;
+}
+
 /** Waits for the events after those that are shown, and puts them first. */
-async function follow(path: string, start: Params, signal: AbortSignal, shown?: Page) {
+async function follow(path: string, { text, ...start }: Params, signal: AbortSignal, shown?: Page) {
   const waitMs = shown ? 5_000 : 0;
   const query = { ...start, cursor: shown?.cursor, wait_ms: waitMs, limit: 5_000 };
   const page = await send<Page>("GET", path, { query, waitMs, signal });
-  const events = [...page.events.reverse(), ...(shown?.events ?? [])].slice(0, PAGE_ROWS);
+  const events = [...containing(text, page.events).reverse(), ...(shown?.events ?? [])].slice(
+    0,
+    PAGE_ROWS,
+  );
   const warnings = page.warnings.length ? page.warnings : (shown?.warnings ?? []);
   return { ...page, events, warnings };
 }

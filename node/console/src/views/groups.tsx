@@ -5,7 +5,7 @@ import { useState } from "preact/hooks";
 import { changed, href, type Params } from "../address";
 import { send, useGet, useLoad } from "../api";
 import { Field, Form } from "../form";
-import { count, duration, sum } from "../format";
+import { count, duration, positionOf, sum } from "../format";
 import { groupLink, linkList, topicLink, wrapped } from "../links";
 import { ruleFileOf, ruleFiles, type TopicList } from "../own-topics";
 import { type Columns, Loaded, PAGE_ROWS, Table } from "../table";
@@ -178,6 +178,7 @@ export function letterLink({ name: group, dead_letters }: GroupJson) {
   return (
     <a class={dead_letters.failed ? "critical" : undefined} href={href("letters", { group })}>
       {count(dead_letters.failed)} failed
+      {dead_letters.waiting > 0 && <div>{count(dead_letters.waiting)} waiting</div>}
     </a>
   );
 }
@@ -204,7 +205,11 @@ function Summaries({ groups, sortKeys }: { groups: GroupJson[]; sortKeys?: typeo
 function stateOf(group: GroupJson, file?: string) {
   if (file) return <a href={href("rules", { group: file })}>of rules</a>;
   if (!group.members.length) {
-    return lagMs(group) ? <b class="critical">stopped</b> : <span class="dim">no members</span>;
+    return lagMs(group) || group.dead_letters?.waiting ? (
+      <b class="critical">stopped</b>
+    ) : (
+      <span class="dim">no members</span>
+    );
   }
   if (lagMs(group) >= LAG_MS_MAX) return <b class="critical">behind</b>;
   return group.settled ? (
@@ -241,9 +246,13 @@ function Seek({ name, path, topic }: { name: string; path: string; topic?: strin
       <h2>Seek</h2>
       <p>This resets the offsets. Stop the members first.</p>
       <div onInput={() => plan(undefined)}>
-        <Form button="Preview" submit={(fields) => seek(fields, true)}>
+        <Form
+          button="Preview"
+          submit={({ topic, to, at }) => seek({ topic, to: positionOf(to, at) }, true)}
+        >
           <Field label="Topic" name="topic" value={topic} />
           <Field label="Position" name="to" hint="earliest, latest, -5, @-1h" />
+          <Field label="Or a time of events" name="at" type="datetime-local" />
         </Form>
       </div>
       {planned && <Table rows={planned.moves} columns={MOVE_COLUMNS} />}

@@ -116,6 +116,14 @@ function Versions({
     Type: (event) => event.type,
     "Data*": dataOf,
   };
+  if (timeline.error instanceof QuipuError && timeline.error.problem.erased) {
+    return (
+      <>
+        <Slider last={last} version={version} />
+        <p class="notice">The events up to version {timeline.error.problem.version} were erased.</p>
+      </>
+    );
+  }
   return (
     <>
       <Slider last={last} version={version} />

@@ -62,6 +62,11 @@ function Flow({ name, chosen }: { name: string; chosen?: string }) {
     send<{ rules: Rule[] }>("GET", `${group}/rules`, { signal, parseJson: JSON.parse });
   const flow = useLoad(name, measure, 1_000);
   const runners = useGet<{ members: unknown[] }>(group, {}, 2_000).data?.members.length;
+  const rejected = ({ counts, definition }: Rule, kind: "late" | "errors") => {
+    const topic = (definition?.[kind] as string | undefined) ?? `${name}.rejected`;
+    const shown = count(counts?.[kind]);
+    return counts?.[kind] ? <a href={href("topic", { topic })}>{shown}</a> : shown;
+  };
   const columns: Columns<Rule> = {
     Rule: (rule) => (
       <a href={changed({ rule: rule.name })} aria-current={rule.name === chosen}>
@@ -76,8 +81,8 @@ function Flow({ name, chosen }: { name: string; chosen?: string }) {
     "Read/s#": (rule) => compact(rule.read_rate),
     "Lag#": ({ group, lag }) => <a href={href("group", { group })}>{count(lag)}</a>,
     "Emitted#": (rule) => count(rule.counts?.emitted),
-    "Late#": (rule) => count(rule.counts?.late),
-    "Errors#": (rule) => count(rule.counts?.errors),
+    "Late#": (rule) => rejected(rule, "late"),
+    "Errors#": (rule) => rejected(rule, "errors"),
     "Missed#": (rule) => count(rule.counts?.missed),
     "Keys#": (rule) => count(rule.counts && rule.keys),
     "Next deadline": (rule) => time(rule.next_due_ms),

@@ -35,10 +35,14 @@ const MEANINGS = new Map(
 /** These are chosen when the topic is created. */
 const FIXED = /^(checkpoint|ids)\b/;
 
+const DELETES = /^(retention|cleanup)\./;
+
 export function Settings({ topic, path, reload }: TabProps) {
   const [edited, edit] = useState<string>();
   const change = async (name: string, text = "") => {
     const settings = { [name]: parseSetting(name, text) };
+    const question = `Set ${name} to ${text || "its default"}? That may delete events for good.`;
+    if (DELETES.test(name) && !confirm(question)) return;
     await send("PATCH", path, { body: JSON.stringify({ settings }) });
     edit(undefined);
     reload();
@@ -52,6 +56,7 @@ export function Settings({ topic, path, reload }: TabProps) {
           <Field
             label="New value; empty for the default"
             name="value"
+            focused
             value={showSetting(name, value)}
           />
         </Form>

@@ -62,15 +62,13 @@ function stoppagesOf(all: Series[]): Stoppage[] {
     link: href("rules", { group: rules, rule }),
     what,
   });
+  const fileNames = files.map((it) => it.rules);
+  const isUnattended = (group: string) => !members.get(group) && !ruleFileOf(group, fileNames);
   const lagging = series("group_lag_seconds").flatMap(({ group, topic, value }) => {
-    const [ms, isEmpty] = [value * 1000, !members.get(group)];
-    const isOfRules = ruleFileOf(
-      group,
-      files.map((it) => it.rules),
-    );
-    if (isEmpty && !isOfRules ? ms === 0 : ms < LAG_MS_MAX) return [];
+    const ms = value * 1000;
+    if (isUnattended(group) ? ms === 0 : ms < LAG_MS_MAX) return [];
     const lag = count(records.get(`${group} ${topic}`)?.value);
-    const state = isEmpty && !isOfRules ? "No members" : "Behind";
+    const state = isUnattended(group) ? "No members" : "Behind";
     const what = `${state}; its lag in ${topic} is ${lag}, or ${duration(ms)}`;
     return { kind: "Group", name: group, link: href("group", { group }), what };
   });
@@ -83,12 +81,12 @@ function stoppagesOf(all: Series[]): Stoppage[] {
       .filter((it) => it.value * 1000 >= OVERDUE_MS)
       .map((it) => ofRules(it, `A deadline is overdue by ${duration(it.value * 1000)}`)),
     ...series("group_dead_letters")
-      .filter((it) => it.status === "failed" && it.value)
-      .map(({ group, value }) => ({
+      .filter((it) => it.value && (it.status === "failed" || isUnattended(it.group)))
+      .map(({ group, status, value }) => ({
         kind: "Handler",
         name: group,
         link: href("letters", { group }),
-        what: `Dead letters: ${count(value)}`,
+        what: `${status === "failed" ? "Dead letters" : "Letters that wait for a handler"}: ${count(value)}`,
       })),
     ...lagging,
   ];

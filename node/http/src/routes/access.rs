@@ -43,7 +43,8 @@ pub(super) struct Token {
 #[serde(deny_unknown_fields)]
 struct Rule {
     user: String,
-    /// A change also takes a role: `producer`, `consumer`, or for the `cluster` `operator` or `admin`.
+    /// A change also takes a role: `producer`, `consumer`, or for the resource `cluster`,
+    /// `operator` or `admin`.
     #[schema(example = "read")]
     operation: String,
     #[schema(example = "topic:flights")]
