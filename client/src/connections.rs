@@ -22,7 +22,7 @@ use crate::append_stream::AppendStream;
 use crate::breaker::{CircuitBreaker, Circuits};
 use crate::command_stream::{CommandStream, LocalNode};
 use crate::config::{ClientConfig, Connector, uri_of};
-use crate::error::{CallError, ConnectError};
+use crate::error::{CallError, ConnectError, ErrorCode};
 use crate::options::{CallMetadata, ConnectOptions};
 use crate::order::{SeenToken, WithToken};
 use crate::read_stream::ReadStream;
@@ -85,15 +85,19 @@ struct Slot {
 }
 
 impl Slot {
-    /// The streams of one login. Those of the least recently used one end with their last call.
+    /// The streams of one login. Those of the least recently used one end with their last call,
+    /// and so do those of a token that was renewed.
     fn streams_of(&self, login: &CallMetadata) -> Arc<Streams> {
         let mut all = lock(&self.streams);
-        match all.iter().position(|(known, _)| known == login) {
+        match all.iter().position(|(known, _)| known.is_same_login(login)) {
             Some(index) => all[..=index].rotate_right(1),
             None => {
                 all.truncate(LOGINS_WITH_STREAMS_MAX - 1);
                 all.insert(0, (login.clone(), Arc::default()));
             }
+        }
+        if !all[0].0.has_same_token(login) {
+            all[0] = (login.clone(), Arc::default());
         }
         Arc::clone(&all[0].1)
     }
@@ -129,6 +133,7 @@ pub(crate) struct Connection {
     pub(crate) node: Arc<OnceCell<u64>>,
     /// The connection goes to an alias instead of the requested address.
     pub(crate) is_alias: bool,
+    login: CallMetadata,
     socket: Arc<SocketState>,
     number: u64,
 }
@@ -137,13 +142,19 @@ impl Connection {
     /// Converts the status of a failed call. HTTP/2 may report only that the connection is gone, so
     /// the TLS error that closed the socket replaces that message.
     pub(crate) fn error_of(&self, address: &str, status: &Status) -> CallError {
-        let error = CallError::of_status(address, status);
+        let mut error = CallError::of_status(address, status);
+        error.retriable |= self.has_outdated_token(&error);
         match self.socket.cause() {
             Some(cause) if error.is_about_the_connection() => {
                 CallError { message: format!("{address}: {cause}"), ..error }
             }
             _ => error,
         }
+    }
+
+    /// Whether `error` refuses this connection's token, and a new call would have another.
+    pub(crate) fn has_outdated_token(&self, error: &CallError) -> bool {
+        error.is(ErrorCode::Unauthenticated) && self.login.on_refused()
     }
 }
 
@@ -185,7 +196,7 @@ impl Connections {
     /// The connection to `address`, opened if there is none.
     ///
     /// # Errors
-    /// If the node is unreachable. No request has been sent, so a retry is always safe.
+    /// If the node is unreachable, or there is no token. Nothing was sent, so a retry is always safe.
     pub(crate) async fn get(&self, address: &str) -> Result<Connection, CallError> {
         let alias = self.open().aliases.get(address).cloned();
         let address = alias.as_deref().unwrap_or(address);
@@ -194,14 +205,16 @@ impl Connections {
             let why = "it has not answered several times, so the circuit breaker is open";
             return Err(CallError::unreachable(address, why));
         }
+        let login = self.call_metadata.current().await?;
         let slot = self.slot(address);
-        let streams = slot.streams_of(&self.call_metadata);
+        let streams = slot.streams_of(&login);
         match slot.connecting.await {
             Ok(channel) => Ok(Connection {
                 channel: InterceptedService::new(
                     WithToken { channel, clock: self.clock.clone() },
-                    self.call_metadata.clone(),
+                    login.clone(),
                 ),
+                login,
                 streams,
                 has_read_stream: self.has_read_stream,
                 local: self.local.clone().filter(|node| node.address() == address),
@@ -346,7 +359,8 @@ mod tests {
         let channel = WithToken { channel, clock: Arc::new(SeenToken::default()) };
         let call_metadata = ConnectOptions::default().call_metadata().unwrap();
         let connection = Connection {
-            channel: InterceptedService::new(channel, call_metadata),
+            channel: InterceptedService::new(channel, call_metadata.clone()),
+            login: call_metadata,
             streams: Arc::default(),
             has_read_stream: false,
             local: None,

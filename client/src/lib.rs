@@ -83,6 +83,9 @@
 #![warn(missing_docs)]
 
 pub mod access;
+/// For `quipu login`. No stable API.
+#[doc(hidden)]
+pub mod oauth;
 pub mod testing;
 
 mod admin;
@@ -125,6 +128,7 @@ mod routing;
 mod shared_stream;
 mod socket;
 mod status;
+mod token_source;
 
 pub use admin::{
     Admin, Cluster, Features, Finding, Health, LeaderMove, LedGroup, NewTopic, Node, NodeLevels,
@@ -166,6 +170,7 @@ pub use key::{
     BackwardPage, KeyList, KeyPage, KeyVersion, LoadToken, ReadKeyOptions, VersionedRecord,
 };
 pub use lineage::{Ancestor, Lineage};
+pub use oauth::ClientCredentials;
 pub use options::ConnectOptions;
 pub use order::{
     EventPosition, Hold, HoldReason, OrderedCursor, OrderedPage, OrderedRead, OrderedReader,
@@ -182,5 +187,6 @@ pub use quipu_proto::v1::{
 pub use quipu_secure::Secret;
 pub use read::{FetchOptions, Fetched, Offsets, Position, ReadLevel};
 pub use record::{AppendRecord, ConsumedRecord, ProduceRecord, TopicPartition};
+pub use token_source::TokenSource;
 #[doc(hidden)]
 pub use {command_stream::LocalNode, dead_letters::index as letter_index, events::json::JsonParts};

@@ -10,7 +10,8 @@ use tonic::{Request, Status};
 
 use crate::breaker::CircuitBreaker;
 use crate::config::{ClientConfig, Connector};
-use crate::error::ConnectError;
+use crate::error::{CallError, ConnectError};
+use crate::token_source::TokenSource;
 
 /// Options for [`Client::connect_with`](crate::Client::connect_with). The default has no TLS and no
 /// login.
@@ -20,6 +21,7 @@ pub struct ConnectOptions {
     authority: Option<PathBuf>,
     own: Option<(PathBuf, PathBuf)>,
     credentials: Option<Credentials>,
+    token_source: Option<TokenSource>,
     client_id: Option<String>,
     pub(crate) rack: Option<String>,
     pub(crate) breaker: CircuitBreaker,
@@ -27,8 +29,13 @@ pub struct ConnectOptions {
 }
 
 /// The gRPC metadata that is added to each call: credentials and client id.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct CallMetadata(Arc<[(&'static str, AsciiMetadataValue)]>);
+#[derive(Debug, Clone)]
+pub(crate) struct CallMetadata {
+    pairs: Arc<[(&'static str, AsciiMetadataValue)]>,
+    token_source: Option<TokenSource>,
+    /// The token of that source, and its header. Set by [`CallMetadata::current`].
+    token: Option<Arc<(Secret, AsciiMetadataValue)>>,
+}
 
 impl ConnectOptions {
     /// Enables TLS, trusting the certificate authorities in this PEM file. Files are reloaded when
@@ -44,12 +51,19 @@ impl ConnectOptions {
 
     /// Authenticates with a user name and password.
     pub fn password(self, user: impl Into<String>, password: impl Into<Secret>) -> Self {
-        Self { credentials: Some(Credentials::Password(user.into(), password.into())), ..self }
+        let credentials = Some(Credentials::Password(user.into(), password.into()));
+        Self { credentials, token_source: None, ..self }
     }
 
     /// Authenticates with a token.
     pub fn token(self, token: impl Into<Secret>) -> Self {
-        Self { credentials: Some(Credentials::Token(token.into())), ..self }
+        Self { credentials: Some(Credentials::Token(token.into())), token_source: None, ..self }
+    }
+
+    /// Authenticates with tokens that the client renews, such as those of an OpenID Connect issuer.
+    /// Producers and consumers go on with the new token.
+    pub fn token_source(self, source: TokenSource) -> Self {
+        Self { credentials: None, token_source: Some(source), ..self }
     }
 
     /// Sets the client id, which identifies the program for quotas and in the audit log.
@@ -82,7 +96,8 @@ impl ConnectOptions {
 
     /// Rejects a certificate, and credentials on a plain connection, where no TLS is set up.
     pub(crate) fn check_encrypted(&self, is_plain: bool) -> Result<(), ConnectError> {
-        if self.own.is_some() || self.credentials.is_some() && is_plain {
+        let has_secret = self.credentials.is_some() || self.token_source.is_some();
+        if self.own.is_some() || has_secret && is_plain {
             return Err(ConnectError::InvalidConfig("a login needs TLS".to_owned()));
         }
         Ok(())
@@ -111,21 +126,59 @@ impl ConnectOptions {
         let login = self.credentials.as_ref().map(Credentials::to_header);
         let login = login.as_ref().map(|header| ("authorization", header.expose()));
         let id = self.client_id.as_deref().map(|id| (quipu_proto::CLIENT_ID, id));
-        let pairs = login.into_iter().chain(id).map(|(name, text)| {
-            let wrong = |_| ConnectError::InvalidConfig(format!("{name}: has a control character"));
-            let mut value: AsciiMetadataValue = text.parse().map_err(wrong)?;
-            value.set_sensitive(name != quipu_proto::CLIENT_ID);
-            Ok((name, value))
-        });
-        pairs.collect::<Result<_, _>>().map(CallMetadata)
+        let pairs =
+            login.into_iter().chain(id).map(|(name, text)| Ok((name, value_of(name, text)?)));
+        let pairs = pairs.collect::<Result<_, _>>().map_err(ConnectError::InvalidConfig)?;
+        Ok(CallMetadata { pairs, token_source: self.token_source.clone(), token: None })
+    }
+}
+
+impl CallMetadata {
+    /// The metadata for a call that begins now.
+    pub(crate) async fn current(&self) -> Result<CallMetadata, CallError> {
+        let Some(source) = &self.token_source else { return Ok(self.clone()) };
+        let token = Box::pin(source.token()).await?;
+        let header = Credentials::Token(token.clone()).to_header();
+        let header =
+            value_of("authorization", header.expose()).map_err(CallError::invalid_input)?;
+        Ok(CallMetadata { token: Some(Arc::new((token, header))), ..self.clone() })
+    }
+
+    /// Whether both are of the same client and login, though perhaps of different tokens.
+    pub(crate) fn is_same_login(&self, other: &CallMetadata) -> bool {
+        self.pairs == other.pairs
+            && match (&self.token_source, &other.token_source) {
+                (Some(own), Some(other)) => own.is_same(other),
+                (own, other) => own.is_none() && other.is_none(),
+            }
+    }
+
+    pub(crate) fn has_same_token(&self, other: &CallMetadata) -> bool {
+        self.token == other.token
+    }
+
+    /// Notes that a node has refused this login. Returns whether a retry would have a new token.
+    pub(crate) fn on_refused(&self) -> bool {
+        let used = self.token_source.as_ref().zip(self.token.as_ref());
+        used.is_some_and(|(source, token)| source.on_refused(&token.0))
     }
 }
 
 impl Interceptor for CallMetadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        for (name, value) in &*self.0 {
+        for (name, value) in &*self.pairs {
             request.metadata_mut().insert(*name, value.clone());
+        }
+        if let Some(token) = &self.token {
+            request.metadata_mut().insert("authorization", token.1.clone());
         }
         Ok(request)
     }
+}
+
+fn value_of(name: &str, text: &str) -> Result<AsciiMetadataValue, String> {
+    let mut value: AsciiMetadataValue =
+        text.parse().map_err(|_| format!("{name}: has a control character"))?;
+    value.set_sensitive(name != quipu_proto::CLIENT_ID);
+    Ok(value)
 }

@@ -17,7 +17,7 @@ use node_liveness::Departure;
 use node_raft::peer::Peers;
 use node_replica::bootstrap::{BootstrapError, ClusterBootstrap};
 use node_replica::cluster_node::NodeContext;
-use node_runtime::config::{ListenerConfig, NodeConfig};
+use node_runtime::config::{ListenerConfig, Logins, NodeConfig};
 use node_runtime::env::{Disk, Env, Listener};
 use node_runtime::http::Readiness;
 use node_runtime::limits;
@@ -25,7 +25,7 @@ use node_runtime::metrics::Metrics;
 use node_runtime::order_clock::OrderClock;
 use node_runtime::run_queue::RunQueue;
 use node_service::RequestContext;
-use node_service::acceptor::{Acceptor, PeerNetwork, Protocol, RejectionCallback};
+use node_service::acceptor::{Acceptor, PeerNetwork, Port, Protocol, RejectionCallback};
 use node_service::access::background;
 use node_storage::identity::{ExpectedIdentity, IdentityError, NodeIdentity};
 use node_storage::log_writer::{LogWriter, SyncDelay};
@@ -120,7 +120,8 @@ impl Node {
         };
         tracing::info!(node = %node_ctx.me, label = %node_ctx.label, "the store is open");
         let bootstrap = ClusterBootstrap::new(node_ctx.clone(), identity, readiness.clone());
-        let ctx = Arc::new(RequestContext::new(node_ctx, bootstrap.clone(), acceptor));
+        let ctx =
+            Arc::new(RequestContext::new(node_ctx, bootstrap.clone(), acceptor, &env.network));
         serve(&ctx, &env, grpc, kafka, api);
         let fatal = watch::Sender::new(None);
         let node = Self {
@@ -283,19 +284,26 @@ fn serve(
     let refused: RejectionCallback = Arc::new(move |connection, reason| {
         audit_ctx.record_rejected_connection(connection, reason)
     });
+    let guard = |protocol, logins: &[Logins], index: usize, listener| {
+        let is_for_nodes = index == 0 && matches!(protocol, Protocol::Grpc);
+        let port =
+            Port { protocol, logins: logins.get(index).copied().unwrap_or_default(), is_for_nodes };
+        ctx.acceptor.guard(listener, port, refused.clone())
+    };
+    let guard_all = |protocol, logins: &[Logins], listeners: Vec<Listener>| {
+        Vec::from_iter((0..).zip(listeners).map(|(index, it)| guard(protocol, logins, index, it)))
+    };
+    let logins = &ctx.node_ctx.config.security.logins;
     if !kafka.is_empty() {
-        let guard = |listener| ctx.acceptor.guard(listener, Protocol::Other, refused.clone());
-        node_kafka::serve(kafka.into_iter().map(guard).collect(), ctx.clone());
+        node_kafka::serve(guard_all(Protocol::Other, &logins.kafka, kafka), ctx.clone());
     }
-    let guard = |listener| ctx.acceptor.guard(listener, Protocol::Grpc, refused.clone());
-    let mut grpc = Vec::from_iter(grpc.into_iter().map(guard));
+    let mut grpc = guard_all(Protocol::Grpc, &logins.grpc, grpc);
     let gateway = Gateway::new(ctx, env.network.clone(), &mut grpc[0], node_grpc::serve_command);
     for (index, listener) in grpc.into_iter().enumerate() {
         node_grpc::serve(listener, ctx.on_listener(index), gateway.clone(), stop.clone());
     }
     if let Some(listener) = api {
-        let listener = ctx.acceptor.guard(listener, Protocol::Other, refused);
-        node_http::serve(listener, ctx.clone(), gateway);
+        node_http::serve(guard(Protocol::Other, &[logins.api], 0, listener), ctx.clone(), gateway);
     }
     spawn_until(stop, Box::pin(background::run(ctx.clone())));
 }

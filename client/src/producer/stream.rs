@@ -198,7 +198,7 @@ impl<E: From<StreamEvent>> StreamTask<E> {
             why = self.forward_responses(&connection, requests) => why,
         };
         let is_misrouted = self.shared.is_from_wrong_node(&self.address, &connection, &why);
-        why.retriable |= is_misrouted;
+        why.retriable |= is_misrouted || connection.has_outdated_token(&why);
         if is_misrouted || why.is_about_the_connection() {
             self.shared.on_broken(&self.address, &connection);
         }
@@ -219,11 +219,10 @@ impl<E: From<StreamEvent>> StreamTask<E> {
         loop {
             match responses.message().await {
                 Ok(Some(mut response)) => {
-                    let is_misrouted = self.retry_if_misrouted(connection, &mut response);
+                    let end = self.retry_on_new_stream(connection, &mut response);
                     self.report(StreamUpdate::Response(response)).await;
-                    if is_misrouted {
-                        let message = format!("{}: another node answers there", self.address);
-                        return CallError::local(Code::ConnectionLost, message);
+                    if let Some(why) = end {
+                        return why;
                     }
                 }
                 Ok(None) => {
@@ -235,20 +234,27 @@ impl<E: From<StreamEvent>> StreamTask<E> {
         }
     }
 
-    /// Returns whether the append was rejected by the wrong node. The right node may accept it, so
-    /// the error is made retriable.
-    fn retry_if_misrouted(
+    /// Returns why the stream must end, if the wrong node has rejected the append or the stream's
+    /// token has ended. A new stream may take it, so the error is made retriable.
+    fn retry_on_new_stream(
         &self,
         connection: &Connection,
         response: &mut AppendStreamResponse,
-    ) -> bool {
+    ) -> Option<CallError> {
         let Some(append_stream_response::Result::Error(error)) = &mut response.result else {
-            return false;
+            return None;
         };
         let rejection = CallError::of_node(error.clone());
-        let is_misrouted = self.shared.is_from_wrong_node(&self.address, connection, &rejection);
-        error.retriable |= is_misrouted;
-        is_misrouted
+        let why = if self.shared.is_from_wrong_node(&self.address, connection, &rejection) {
+            let message = format!("{}: another node answers there", self.address);
+            CallError::local(Code::ConnectionLost, message)
+        } else if connection.has_outdated_token(&rejection) {
+            CallError { retriable: true, outcome: Outcome::Unknown, ..rejection }
+        } else {
+            return None;
+        };
+        error.retriable = true;
+        Some(why)
     }
 
     async fn report(&self, what: StreamUpdate) {

@@ -14,5 +14,6 @@ pub mod local;
 pub mod login;
 pub mod output;
 pub mod reconfigure;
+pub mod sign_in;
 pub mod source;
 pub mod text_file;

@@ -4,18 +4,16 @@ use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
-use quipu_client::{ConnectOptions, Secret};
+use quipu_client::{ConnectOptions, Secret, TokenSource};
+use quipu_secure::web::system_authorities;
 use tokio::sync::OnceCell;
 
 use crate::args::{GlobalArgs, LoginArgs};
 use crate::failure::usage;
 use crate::local::layout::{ClusterDir, DIR_DEFAULT, NODE_CERTIFICATE};
 use crate::output::note;
+use crate::sign_in::SignIn;
 use crate::text_file;
-
-/// The system CA bundles of Debian, Red Hat and others.
-const SYSTEM_CA_BUNDLES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 
 /// The TLS files and the credentials of a command.
 pub struct Login {
@@ -38,8 +36,7 @@ impl Login {
         let dir = ClusterDir::new(global.dir.clone().unwrap_or_else(|| DIR_DEFAULT.into()));
         let local = dir.authority().filter(|_| global.nodes.is_empty());
         let has_login = secret.is_some() || certificate.is_some();
-        let system_bundle =
-            SYSTEM_CA_BUNDLES.into_iter().find(|path| has_login && Path::new(path).exists());
+        let system_bundle = system_authorities().filter(|_| has_login);
         let authority = match (&login.tls_authority, local, system_bundle) {
             (Some(file), ..) => Some(file.clone()),
             (_, Some(local), _) => {
@@ -67,7 +64,10 @@ pub async fn options(global: &GlobalArgs) -> anyhow::Result<ConnectOptions> {
     }
     Ok(match (user, secret) {
         (Some(user), Some(password)) => options.password(user, password),
-        (None, Some(token)) => options.token(token),
+        (None, Some(token)) => match token_source(&global.login) {
+            Some(source) => options.token_source(source),
+            None => options.token(token),
+        },
         (_, None) => options,
     })
 }
@@ -80,6 +80,9 @@ pub async fn secret(login: &LoginArgs) -> anyhow::Result<Option<Secret>> {
         (Some(_), _, Some(_)) => usage("give --user or --token-file, not both"),
         (None, Some(_), _) => usage("--password-file needs --user"),
         (None, _, None) if login.tls_certificate.is_some() => Ok(None),
+        (None, _, None) if let Some(file) = &login.sign_in_file => {
+            Ok(Some(SignIn::tokens(file).token().await?))
+        }
         (None, _, file) => given(file.as_deref(), "QUIPU_TOKEN").await,
         (Some(user), file, _) => match given(file.as_deref(), "QUIPU_PASSWORD").await? {
             None => prompt(&format!("Password of {user}"), "--password-file or QUIPU_PASSWORD")
@@ -108,6 +111,15 @@ pub async fn new_password(file: Option<&Path>) -> anyhow::Result<Secret> {
     Ok(password)
 }
 
+/// Where a command that outlasts its token gets the next one.
+fn token_source(login: &LoginArgs) -> Option<TokenSource> {
+    let Some(file) = login.token_file.clone() else {
+        return login.sign_in_file.as_deref().map(SignIn::tokens);
+    };
+    // A pipe can be read only once.
+    file.is_file().then(|| TokenSource::new(move || read_secret(file.clone())))
+}
+
 async fn given(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<Secret>> {
     let Some(file) = file else {
         return Ok(std::env::var(variable)
@@ -115,9 +127,13 @@ async fn given(file: Option<&Path>, variable: &str) -> anyhow::Result<Option<Sec
             .filter(|value| !value.is_empty())
             .map(Secret::from));
     };
-    let text = text_file::read(file).await?;
+    read_secret(file.to_owned()).await.map(Some)
+}
+
+async fn read_secret(file: PathBuf) -> anyhow::Result<Secret> {
+    let text = text_file::read(&file).await?;
     match Vec::from_iter(text.split(['\r', '\n']).filter(|line| !line.trim().is_empty()))[..] {
-        [line] => Ok(Some(line.into())),
+        [line] => Ok(line.into()),
         _ => usage(format!("{} must have one line, with the secret", file.display())),
     }
 }

@@ -22,6 +22,26 @@ pub(crate) enum ContextCommand {
     },
 }
 
+/// Sign in at an OpenID Connect issuer in a browser, and keep that in a context
+#[derive(Debug, Args)]
+pub(crate) struct SignInArgs {
+    /// Name of the context; a new one needs --nodes and --issuer [default: that of --context]
+    pub(crate) name: Option<String>,
+    /// URL of the issuer
+    #[arg(long, value_name = "URL")]
+    pub(crate) issuer: Option<String>,
+    /// A public client of the issuer that may use the device flow [default: quipu]
+    #[arg(long, value_name = "ID")]
+    pub(crate) client_id: Option<String>,
+    /// What to ask the issuer for; some renew tokens only with offline_access [default: openid
+    /// profile]
+    #[arg(long, value_name = "SCOPES")]
+    pub(crate) scope: Option<String>,
+    /// Trust the authorities in this PEM file for the issuer [default: those of the system]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) issuer_authority: Option<PathBuf>,
+}
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
     /// Add a user, or give one a new password
@@ -80,7 +100,8 @@ pub(crate) enum AclCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct RuleArgs {
-    /// Name of a user, or * for all
+    /// Name of a user, or * for all. With OpenID Connect: ISSUER:USER, ISSUER:* or
+    /// group:ISSUER:GROUP
     #[arg(value_name = "USER")]
     pub(crate) name: String,
     /// A role: producer, consumer, operator or admin. Or read, write, create, delete, alter,

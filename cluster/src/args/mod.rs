@@ -28,7 +28,8 @@ use quipu_bench::{BenchCommand, PlanArgs};
 use quipu_command::args::GlobalArgs;
 
 pub(crate) use access::{
-    AclCommand, CertificateArgs, ContextCommand, QuotaCommand, RuleArgs, TokenCommand, UserCommand,
+    AclCommand, CertificateArgs, ContextCommand, QuotaCommand, RuleArgs, SignInArgs, TokenCommand,
+    UserCommand,
 };
 pub(crate) use append::{AppendArgs, CsvArgs, InputArg, Quoting, TimePathArgs};
 pub(crate) use backup::{BackupCommand, RestoreArgs};
@@ -151,6 +152,7 @@ pub(crate) enum Command {
     /// Keep a cluster's addresses and a login under a name
     #[command(subcommand)]
     Context(ContextCommand),
+    Login(SignInArgs),
     Certificate(CertificateArgs),
     /// Measure a cluster or its disk
     #[command(subcommand, after_long_help = quipu_bench::list_of_figures())]

@@ -101,6 +101,7 @@ pub(super) async fn acl(global: &GlobalArgs, command: AclCommand) -> anyhow::Res
             let name = &args.name;
             let tables = access.tables().await;
             if name != "*"
+                && !name.contains(':')
                 && tables.is_ok_and(|tables| tables.users.iter().all(|user| user.name != *name))
             {
                 note(&format!("there is no user {name}; the rules apply only once it is added"));

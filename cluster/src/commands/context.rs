@@ -1,4 +1,4 @@
-//! `quipu context`: stores a cluster's addresses and a login under a name.
+//! `quipu context` and `quipu login`: store a cluster's addresses and a login under a name.
 
 use std::path::{PathBuf, absolute};
 use std::{env, fs};
@@ -7,18 +7,23 @@ use anyhow::Context as _;
 use local_nodes::authority::write_secret;
 use quipu_command::args::{GlobalArgs, LoginArgs};
 use quipu_command::failure::usage;
+use quipu_command::output::note;
+use quipu_command::sign_in::{Issuer, SignIn};
 use quipu_command::{login, text_file};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::access::{done, list};
-use crate::args::ContextCommand;
+use crate::args::{ContextCommand, SignInArgs};
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
     nodes: Vec<String>,
     #[serde(flatten)]
     login: LoginArgs,
+    /// Where `quipu login` signs in again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    issuer: Option<Issuer>,
 }
 
 pub(super) async fn run(global: &GlobalArgs, command: ContextCommand) -> anyhow::Result<()> {
@@ -28,6 +33,7 @@ pub(super) async fn run(global: &GlobalArgs, command: ContextCommand) -> anyhow:
             fs::remove_file(file(&name, "json")?).with_context(|| unknown(&name))?;
             // Not every context has a secret file.
             drop(fs::remove_file(file(&name, "secret")?));
+            SignIn::end(&file(&name, "sign-in")?).await;
             done(global, &format!("removed context {name}"))
         }
         ContextCommand::Ls => {
@@ -37,7 +43,7 @@ pub(super) async fn run(global: &GlobalArgs, command: ContextCommand) -> anyhow:
             });
             let mut rows = Vec::new();
             for name in std::collections::BTreeSet::from_iter(names) {
-                let Stored { nodes, login } = load(&name).await?;
+                let Stored { nodes, login, .. } = load(&name).await?;
                 rows.push([json!(name), json!(nodes), json!(login.user)]);
             }
             list(global, ["context", "nodes", "user"], rows)
@@ -49,7 +55,7 @@ pub(super) async fn run(global: &GlobalArgs, command: ContextCommand) -> anyhow:
 /// credentials go only to its own cluster.
 pub(super) async fn apply(global: &mut GlobalArgs) -> anyhow::Result<()> {
     let Some(name) = &global.context else { return Ok(()) };
-    let Stored { nodes, mut login } = load(name).await?;
+    let Stored { nodes, mut login, .. } = load(name).await?;
     if global.dir.is_some() || !global.nodes.iter().all(|node| nodes.contains(node)) {
         return usage(format!(
             "context {name} has its own nodes; leave out --dir, --nodes and QUIPU_NODES"
@@ -65,6 +71,50 @@ pub(super) async fn apply(global: &mut GlobalArgs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Signs in, stores the context, and tries the token at the cluster.
+pub(super) async fn sign_in(global: &GlobalArgs, args: SignInArgs) -> anyhow::Result<()> {
+    let Some(name) = args.name.as_ref().or(global.context.as_ref()) else {
+        return usage("name a context: quipu login NAME --nodes HOST:PORT --issuer URL");
+    };
+    let known = if file(name, "json")?.exists() { Some(load(name).await?) } else { None };
+    let issuer = issuer_of(&args, known.as_ref().and_then(|known| known.issuer.clone()))?;
+    let (nodes, authority) = known.map(|it| (it.nodes, it.login.tls_authority)).unwrap_or_default();
+    let nodes = if global.nodes.is_empty() { nodes } else { global.nodes.clone() };
+    let (Some(issuer), false) = (issuer, nodes.is_empty()) else {
+        return usage(format!("the first sign-in of context {name} needs --nodes and --issuer"));
+    };
+    let tls_authority =
+        global.login.tls_authority.as_ref().map(absolute).transpose()?.or(authority);
+    let sign_in = SignIn::begin(issuer.clone()).await?;
+    let kept = file(name, "sign-in")?;
+    sign_in.store(&kept)?;
+    let login = LoginArgs { tls_authority, sign_in_file: Some(kept), ..LoginArgs::default() };
+    store(name, &Stored { nodes: nodes.clone(), login: login.clone(), issuer: Some(issuer) })?;
+    let signed_in = GlobalArgs { nodes, login, dir: None, ..global.clone() };
+    super::connect(&signed_in).await.context("signed in at the issuer, but not at the cluster")?;
+    if !sign_in.is_renewable() {
+        note("the issuer will not renew this token; try --scope 'openid profile offline_access'");
+    }
+    done(global, &format!("signed in; use it with --context {name} or QUIPU_CONTEXT={name}"))
+}
+
+/// The issuer of the last sign-in, with what the arguments change.
+fn issuer_of(args: &SignInArgs, last: Option<Issuer>) -> anyhow::Result<Option<Issuer>> {
+    let named = args.issuer.clone().map(|url| Issuer {
+        url,
+        client_id: "quipu".to_owned(),
+        scope: "openid profile".to_owned(),
+        authority: None,
+    });
+    let Some(issuer) = named.or(last) else { return Ok(None) };
+    Ok(Some(Issuer {
+        url: issuer.url,
+        client_id: args.client_id.clone().unwrap_or(issuer.client_id),
+        scope: args.scope.clone().unwrap_or(issuer.scope),
+        authority: args.issuer_authority.as_ref().map(absolute).transpose()?.or(issuer.authority),
+    }))
+}
+
 async fn add(global: &GlobalArgs, name: &str) -> anyhow::Result<()> {
     if global.nodes.is_empty() {
         return usage("a context needs --nodes");
@@ -72,8 +122,9 @@ async fn add(global: &GlobalArgs, name: &str) -> anyhow::Result<()> {
     let mut login = global.login.clone();
     let kept = file(name, "secret")?;
     let secret = login::secret(&login).await?;
-    let LoginArgs { tls_authority, tls_certificate, tls_key, user, password_file, token_file } =
-        &mut login;
+    let LoginArgs {
+        tls_authority, tls_certificate, tls_key, user, password_file, token_file, ..
+    } = &mut login;
     let source = if user.is_some() { password_file } else { token_file };
     if let Some(secret) = secret.filter(|_| !source.as_ref().is_some_and(|path| path.is_file())) {
         write_secret(source.insert(kept), secret.expose())?;
@@ -81,9 +132,12 @@ async fn add(global: &GlobalArgs, name: &str) -> anyhow::Result<()> {
     for path in [tls_authority, tls_certificate, tls_key, source].into_iter().flatten() {
         *path = absolute(&*path)?;
     }
-    let stored = Stored { nodes: global.nodes.clone(), login };
-    write_secret(&file(name, "json")?, &serde_json::to_string_pretty(&stored)?)?;
+    store(name, &Stored { nodes: global.nodes.clone(), login, issuer: None })?;
     done(global, &format!("stored context {name}; use it with --context or QUIPU_CONTEXT"))
+}
+
+fn store(name: &str, stored: &Stored) -> anyhow::Result<()> {
+    write_secret(&file(name, "json")?, &serde_json::to_string_pretty(stored)?)
 }
 
 async fn load(name: &str) -> anyhow::Result<Stored> {

@@ -49,7 +49,7 @@ use crate::output::reader::PipeReader;
 
 pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
     let Cli { mut global, command } = cli;
-    if !matches!(command, Command::Context(_)) {
+    if !matches!(command, Command::Context(_) | Command::Login(_)) {
         context::apply(&mut global).await?;
     }
     let prints_records = matches!(
@@ -107,6 +107,7 @@ async fn dispatch(global: &GlobalArgs, command: Command) -> anyhow::Result<()> {
         Command::Acl(command) => Box::pin(access::acl(global, command)).await,
         Command::Quota(command) => Box::pin(access::quota(global, command)).await,
         Command::Context(command) => Box::pin(context::run(global, command)).await,
+        Command::Login(args) => Box::pin(context::sign_in(global, args)).await,
         Command::Certificate(args) => access::certificate(global, args),
         Command::Bench(command) => Box::pin(quipu_bench::run(global, command)).await,
         Command::Plan(args) => Box::pin(quipu_bench::plan(global, args)).await,

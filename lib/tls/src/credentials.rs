@@ -1,6 +1,8 @@
 //! Passwords and tokens as clients send them: in gRPC's metadata, and by SASL.
 
-use std::fmt;
+use std::io::{self, Read as _};
+use std::path::Path;
+use std::{fmt, fs};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
@@ -9,6 +11,8 @@ use subtle::ConstantTimeEq as _;
 
 /// Lets secret scanners recognise a token in source code.
 const TOKEN_PREFIX: &str = "quipu_";
+
+const FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// Text that is never printed.
 #[derive(Clone, PartialEq, Eq)]
@@ -33,6 +37,25 @@ pub struct Token {
 }
 
 impl Secret {
+    /// Reads a file with one line of UTF-8, without its byte order mark and line ending.
+    ///
+    /// # Errors
+    /// If the file can't be read or has no such line. The message names the file.
+    pub fn read(file: &Path) -> io::Result<Secret> {
+        let mut text = String::new();
+        let read = fs::File::open(file)
+            .and_then(|opened| opened.take(FILE_BYTES_MAX).read_to_string(&mut text));
+        let line = text.trim_start_matches('\u{feff}').trim_matches(['\r', '\n']);
+        let error = match read {
+            Ok(_) if !line.is_empty() && !line.contains(['\r', '\n', '\0']) => {
+                return Ok(line.into());
+            }
+            Ok(_) => io::Error::new(io::ErrorKind::InvalidData, "it must have one line of UTF-8"),
+            Err(error) => error,
+        };
+        Err(io::Error::new(error.kind(), format!("can't read {}: {error}", file.display())))
+    }
+
     /// Returns the secret text.
     #[must_use]
     pub fn expose(&self) -> &str {

@@ -5,6 +5,7 @@
 //! - `node_keyring` is a node's keyring; `role` checks its certificates.
 //! - `causes` and `alerts` explain TLS errors to an operator.
 //! - `credentials` encodes passwords and tokens; `scram` verifies a password without receiving it.
+//! - `web` makes single HTTP requests.
 //!
 //! All cryptography comes from the crate `ring`. Authorization is in `node_core::access`.
 
@@ -17,6 +18,7 @@ mod keys;
 mod node_keyring;
 mod role;
 pub mod scram;
+pub mod web;
 
 pub use certificate::Certificate;
 pub use credentials::{Credentials, Secret, Token};

@@ -74,7 +74,8 @@ pub const LEVELS: &[LevelNotes] = &[
         level: FeatureLevel(11),
         release: "0.5",
         adds: "one order of all partitions, the version of a key in any read, conditions that a \
-               topic's events must meet, placement by racks, automatic and cancelled moves",
+               topic's events must meet, placement by racks, automatic and cancelled moves, \
+               OpenID Connect",
     },
 ];
 
@@ -179,6 +180,8 @@ impl FeatureLevel {
     pub const BALANCER: FeatureLevel = FeatureLevel(11);
     /// The cluster may have `sql.copy.url`, whose files every node deletes before an erasure ends.
     pub const SQL_COPY: FeatureLevel = FeatureLevel(11);
+    /// Rules and quotas may name the users and groups of issuers, and nodes pass their logins on.
+    pub const ISSUERS: FeatureLevel = FeatureLevel(11);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -32,6 +32,7 @@ pub fn serve(
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
         .max_frame_size(limits::FRAME_BYTES_MAX)
+        .http2_max_header_list_size(limits::GRPC_METADATA_BYTES_MAX)
         .http2_keepalive_interval(Some(limits::KEEP_ALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(limits::KEEP_ALIVE_TIMEOUT))
         .layer(crate::date_header::layer(ctx.clock()))

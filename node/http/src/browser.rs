@@ -6,11 +6,11 @@
 use std::net::IpAddr;
 
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
 use quipu_client::ErrorCode;
 
-use node_runtime::config::{NodeConfig, Security};
+use node_runtime::config::{LoginMethod, NodeConfig, Security};
 use node_service::ApiResult;
 use node_service::error::ApiError;
 
@@ -32,8 +32,9 @@ impl SitePolicy {
         let listed = origins.iter().filter_map(|origin| host_of(origin.split_once("://")?.1));
         let listeners = config.grpc_listeners().into_iter().chain(config.kafka_listeners());
         let advertised = listeners.map(|listener| listener.advertise.host().to_ascii_lowercase());
-        let hosts =
-            (config.security.mode < Security::Require).then(|| listed.chain(advertised).collect());
+        let is_open = config.security.mode < Security::Require
+            || config.security.logins.api.has(LoginMethod::Anonymous);
+        let hosts = is_open.then(|| listed.chain(advertised).collect());
         SitePolicy { origins, hosts }
     }
 
@@ -95,6 +96,21 @@ pub(crate) fn preflight(request: &HeaderMap) -> Response {
     (StatusCode::NO_CONTENT, fixed, names, ()).into_response()
 }
 
+/// Lets a page also call the origins of these URLs.
+pub(crate) fn allow_connections(response: &mut Response, urls: impl Iterator<Item = String>) {
+    let origin = |url: String| {
+        let uri: Uri = url.parse().ok()?;
+        let origin = format!(" {}://{}", uri.scheme_str()?, uri.authority()?);
+        (!origin.contains([';', ',', '*'])).then_some(origin)
+    };
+    let origins = String::from_iter(urls.filter_map(origin));
+    if !origins.is_empty()
+        && let Ok(policy) = format!("{CONTENT_POLICY}; connect-src 'self'{origins}").parse()
+    {
+        response.headers_mut().insert(header::CONTENT_SECURITY_POLICY, policy);
+    }
+}
+
 pub(crate) fn add_headers(
     response: &mut Response,
     origin: Option<HeaderValue>,
@@ -102,10 +118,12 @@ pub(crate) fn add_headers(
 ) {
     let needs_login = response.status() == StatusCode::UNAUTHORIZED;
     let headers = response.headers_mut();
+    headers
+        .entry(header::CONTENT_SECURITY_POLICY)
+        .or_insert(HeaderValue::from_static(CONTENT_POLICY));
     let mut add = |name, value| headers.append(name, HeaderValue::from_static(value));
     add(header::CACHE_CONTROL, "no-store");
     add(header::X_CONTENT_TYPE_OPTIONS, "nosniff");
-    add(header::CONTENT_SECURITY_POLICY, CONTENT_POLICY);
     // For `Basic`, a browser would show its own dialog over the page's.
     if needs_login && !is_of_script {
         add(header::WWW_AUTHENTICATE, r#"Basic realm="quipu", charset="UTF-8""#);

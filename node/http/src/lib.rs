@@ -4,7 +4,8 @@
 //! A request passes through these modules in order:
 //!
 //! - `server`: connections. `browser` refuses the requests of other sites.
-//! - `console`, `openapi` and `webhook` answer without a login; they have no data of the cluster.
+//! - `console`, `sign_in`, `openapi` and `webhook` answer without a login; they have no data of the
+//!   cluster.
 //! - `admission`: the login, the limit on concurrent calls, and the memory of bodies. `head` has
 //!   what is refused before the body is read.
 //! - `routes`: the calls. They use `extract` for parameters, `incoming` and `outgoing` for events,
@@ -22,6 +23,7 @@ mod outgoing;
 mod problem;
 mod routes;
 mod server;
+mod sign_in;
 mod webhook;
 
 pub use server::serve;

@@ -21,7 +21,7 @@ use tower::ServiceExt as _;
 use crate::admission::Admission;
 use crate::browser::{self, SitePolicy};
 use crate::problem::{self, Problem};
-use crate::{console, openapi, routes, webhook};
+use crate::{console, openapi, routes, sign_in, webhook};
 use node_gateway::Gateway;
 use node_runtime::env::{self, Listener, Socket};
 use node_runtime::limits;
@@ -44,7 +44,9 @@ pub fn serve(listener: Listener, ctx: Arc<RequestContext>, gateway: Arc<Gateway>
     let server = Arc::new(Server {
         sites: SitePolicy::of(&ctx.node_ctx.config),
         admission: Admission::new(gateway, with_fallbacks(calls)),
-        public: with_fallbacks(console::routes().merge(openapi::routes(document))),
+        public: with_fallbacks(
+            console::routes().merge(sign_in::routes(&ctx)).merge(openapi::routes(document)),
+        ),
         ctx,
     });
     let connections = ConcurrencyLimit::new(limits::API_CONNECTIONS_MAX, "too many connections");
@@ -109,6 +111,8 @@ impl Server {
         };
         if is_call {
             quipu_proto::token::put(response.headers_mut(), &**self.ctx.order_clock());
+        } else {
+            browser::allow_connections(&mut response, sign_in::token_endpoints(&self.ctx));
         }
         if is_event_source {
             response = problem::for_event_source(response);

@@ -30,6 +30,8 @@ const DENY: i8 = 2;
 const ALLOW: i8 = 3;
 const CLUSTER: &str = "kafka-cluster";
 const USER: &str = "User:";
+/// Kafka's `Group:acme:ops` is a rule's `group:acme:ops`.
+const GROUP: [&str; 2] = ["Group:", "group:"];
 
 pub(super) async fn describe(
     ctx: &RequestContext,
@@ -124,7 +126,7 @@ fn to_kafka_acl(rule: &Rule) -> DeleteAclsMatchingAcl {
         .with_resource_type(kind.number().cast_signed())
         .with_resource_name(name.to_owned().into())
         .with_pattern_type(pattern)
-        .with_principal(format!("{USER}{}", rule.user).into())
+        .with_principal(principal_of(&rule.user).into())
         .with_host(rule.host.clone().into())
         .with_operation(rule.operation.number().cast_signed())
         .with_permission_type(if rule.allows { ALLOW } else { DENY })
@@ -144,14 +146,21 @@ fn rule_of(acl: &AclCreation) -> ApiResult<Rule> {
     let operation = Operation::of_number(acl.operation.cast_unsigned());
     let operation = operation.filter(|_| [ALLOW, DENY].contains(&acl.permission_type));
     Ok(Rule {
-        user: acl
-            .principal
-            .strip_prefix(USER)
-            .ok_or_else(|| wrong("kind of principal"))?
-            .to_owned(),
+        user: user_of(&acl.principal).ok_or_else(|| wrong("kind of principal"))?,
         resources: Pattern { kind, name },
         operation: operation.ok_or_else(|| wrong("operation or permission"))?,
         allows: acl.permission_type == ALLOW,
         host: acl.host.to_string(),
     })
+}
+
+fn principal_of(user: &str) -> String {
+    let [theirs, ours] = GROUP;
+    user.strip_prefix(ours).map_or_else(|| format!("{USER}{user}"), |it| format!("{theirs}{it}"))
+}
+
+fn user_of(principal: &str) -> Option<String> {
+    let [theirs, ours] = GROUP;
+    let user = principal.strip_prefix(USER).filter(|user| !user.starts_with(ours));
+    user.map(str::to_owned).or_else(|| Some(format!("{ours}{}", principal.strip_prefix(theirs)?)))
 }

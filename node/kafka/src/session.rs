@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::api::{self, PendingResponse, Read, Request, RequestError, ready};
 use super::connection::Peer;
 use super::errors;
-use node_runtime::config::Security;
+use node_runtime::config::{LoginMethod, Security};
 use node_runtime::env::ConnectionInfo;
 use node_runtime::limits;
 use node_service::RequestContext;
@@ -147,13 +147,16 @@ impl Session {
     fn handshake(&mut self, request: &Request) -> Result<Option<BytesMut>, RequestError> {
         let body: SaslHandshakeRequest = request.decode()?;
         let mut mechanisms = Vec::new();
-        if self.ctx.security_mode() > Security::Off {
+        let has = |method| self.connection.logins.has(method);
+        if self.ctx.security_mode() > Security::Off && has(LoginMethod::Password) {
             mechanisms.extend(
                 Mechanism::ALL.map(|mechanism| (mechanism.name(), SaslMechanism::Scram(mechanism))),
             );
         }
-        if self.connection.is_encrypted {
+        if self.connection.is_encrypted && has(LoginMethod::Password) {
             mechanisms.push(("PLAIN", SaslMechanism::Plain));
+        }
+        if self.connection.is_encrypted && (has(LoginMethod::Token) || has(LoginMethod::Oidc)) {
             mechanisms.push(("OAUTHBEARER", SaslMechanism::Bearer));
         }
         let chosen = mechanisms

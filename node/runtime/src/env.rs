@@ -26,6 +26,7 @@ use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
+use crate::config::Logins;
 use crate::limits;
 use crate::run_queue::{block_in_place, move_to_runtime};
 use node_storage::memory::MemoryEngine;
@@ -196,6 +197,8 @@ pub struct ConnectionInfo {
     pub certified: Option<Certified>,
     /// The subject of the peer's trusted certificate, if it names neither a node nor a user.
     pub unnamed: Option<String>,
+    /// What the connection's listener accepts.
+    pub logins: Logins,
     /// Cancelled by the first login, which lifts the limits on unauthenticated connections.
     pub logged_in: CancellationToken,
 }

@@ -3,30 +3,21 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::io::Read as _;
-use std::path::Path;
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, HOST};
-use http::{Request, StatusCode, Uri};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_util::rt::TokioIo;
-use quipu_secure::{Keyring, Stream, TlsFiles};
+use http::header::{ACCEPT, AUTHORIZATION};
+use http::{Request, Response, StatusCode};
+use quipu_secure::Secret;
+use quipu_secure::web::{self, WebError};
 use serde::Deserialize;
 
 use crate::schema::Source;
 use node_runtime::config::RegistryAccess;
 use node_runtime::env::Network;
 use node_runtime::limits;
-
-/// Where Debian, Alpine and Red Hat keep the authorities that the system trusts.
-const SYSTEM_AUTHORITIES: [&str; 2] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
-
-const LOGIN_BYTES_MAX: u64 = 4 << 10;
 
 /// The client of one registry.
 pub(crate) struct Api {
@@ -99,13 +90,11 @@ impl Api {
     }
 
     async fn get(&self, path: &str) -> Result<SchemaResponse, FetchError> {
-        let (status, body) = self.request(path).await.map_err(|error| {
-            if error.is::<http_body_util::LengthLimitError>() {
-                too_large()
-            } else {
-                FetchError::Unavailable(error.to_string())
-            }
+        let response = self.request(path).await.map_err(|error| match error {
+            WebError::TooLarge(_) => too_large(),
+            WebError::Failed(reason) => FetchError::Unavailable(reason),
         })?;
+        let (status, body) = (response.status(), response.into_body());
         // A server that is no registry answers 404 too, but without the registry's error code.
         let error = serde_json::from_slice(&body).map(|ErrorResponse { error_code }| error_code);
         match status {
@@ -126,62 +115,26 @@ impl Api {
         }
     }
 
-    /// Makes one request on a connection of its own; a node fetches each schema only once.
-    async fn request(
-        &self,
-        path: &str,
-    ) -> Result<(StatusCode, Bytes), Box<dyn std::error::Error + Send + Sync>> {
-        let uri: Uri = format!("{}{path}", self.url.trim_end_matches('/')).parse()?;
-        let (authority, target) = uri.authority().zip(uri.path_and_query()).ok_or("no host")?;
-        let is_tls = uri.scheme_str() == Some("https");
-        let port = authority.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let socket = self.network.connect(format!("{}:{port}", authority.host())).await?;
-        let stream: Box<dyn Stream> = if is_tls {
-            self.keyring()?.connect(socket, authority.host()).await?.0
-        } else {
-            Box::new(socket)
-        };
-        let mut request = Request::get(target.as_str())
-            .header(HOST, authority.as_str())
+    async fn request(&self, path: &str) -> Result<Response<Bytes>, WebError> {
+        let mut request = Request::get(format!("{}{path}", self.url.trim_end_matches('/')))
             .header(ACCEPT, "application/vnd.schemaregistry.v1+json, application/json");
+        // The file is read for each request, so that a new password needs no restart.
         if let Some(file) = &self.access.login {
-            request = request.header(AUTHORIZATION, basic_login(file)?);
+            let login = Secret::read(file).map_err(|error| WebError::Failed(error.to_string()))?;
+            request =
+                request.header(AUTHORIZATION, format!("Basic {}", BASE64.encode(login.expose())));
         }
-        let request = request.body(Empty::<Bytes>::new())?;
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let exchange = async move {
-            let (head, body) = sender.send_request(request).await?.into_parts();
-            let body = Limited::new(body, limits::SCHEMA_BYTES_MAX).collect().await?;
-            Ok((head.status, body.to_bytes()))
-        };
-        // The connection ends when the exchange drops its sender, and the exchange gets its errors.
-        futures::join!(exchange, connection).0
-    }
-
-    fn keyring(&self) -> Result<Keyring, quipu_secure::TlsError> {
-        let of_system = || {
-            let found = SYSTEM_AUTHORITIES.into_iter().find(|file| Path::new(file).exists());
-            found.unwrap_or(SYSTEM_AUTHORITIES[0]).into()
-        };
-        let authority = self.access.authority.clone().unwrap_or_else(of_system);
-        Keyring::open_for_http_1(TlsFiles { authority, own: None })
+        let request =
+            request.body(Bytes::new()).map_err(|error| WebError::Failed(error.to_string()))?;
+        let connect = |address| self.network.connect(address);
+        web::send(request, connect, self.access.authority.as_deref(), limits::SCHEMA_BYTES_MAX)
+            .await
     }
 }
 
 fn too_large() -> FetchError {
     let (mib, count) = (limits::SCHEMA_BYTES_MAX >> 20, limits::SCHEMA_REFERENCES_MAX);
     FetchError::Unusable(format!("it has more than {mib} MiB or {count} references"))
-}
-
-/// Reads the file at each request, so that a new password needs no restart.
-fn basic_login(file: &Path) -> Result<String, String> {
-    let mut text = String::new();
-    std::fs::File::open(file)
-        .and_then(|opened| opened.take(LOGIN_BYTES_MAX).read_to_string(&mut text))
-        .map_err(|error| format!("can't read {}: {error}", file.display()))?;
-    let login = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
-    Ok(format!("Basic {}", BASE64.encode(login)))
 }
 
 /// Percent-encodes a subject, which may be the path of a file.

@@ -10,10 +10,11 @@ use super::filters::Filters;
 use super::unacknowledged::Unacknowledged;
 use crate::acceptor::Acceptor;
 use crate::admin::cluster::ApplicationMonitor;
+use node_oidc::Issuers;
 use node_partition::ReadMemory;
 use node_replica::bootstrap::ClusterBootstrap;
 use node_replica::cluster_node::{ClusterNode, NodeContext};
-use node_runtime::env::Clock;
+use node_runtime::env::{Clock, Network};
 use node_runtime::limits;
 use node_runtime::order_clock::OrderClock;
 
@@ -31,6 +32,7 @@ pub struct RequestContext {
 pub struct ServiceState {
     pub acceptor: Arc<Acceptor>,
     pub(super) access_state: AccessState,
+    pub issuers: Issuers,
     pub node_ctx: NodeContext,
     pub bootstrap: Arc<ClusterBootstrap>,
     /// Limits concurrent calls. A permit is taken before the message is read: a message can have
@@ -60,6 +62,7 @@ impl RequestContext {
         node_ctx: NodeContext,
         bootstrap: Arc<ClusterBootstrap>,
         acceptor: Arc<Acceptor>,
+        network: &Arc<dyn Network>,
     ) -> Self {
         let calls = "too many calls wait on this node; try again later or ask another one";
         let streams = "too many streams are open on this node; ask another one";
@@ -67,6 +70,7 @@ impl RequestContext {
         let service_state = ServiceState {
             acceptor,
             access_state: AccessState::default(),
+            issuers: Issuers::new(&node_ctx.config, network),
             node_ctx,
             bootstrap,
             calls: ConcurrencyLimit::new(limits::CALLS_AT_ONCE_MAX, calls),

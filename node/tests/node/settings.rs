@@ -42,7 +42,7 @@ const TESTED_ELSEWHERE: [&str; 13] = [
 ];
 
 /// Settings that the tests in cluster/tests/cli/security check.
-const SECURITY_SETTINGS: [&str; 10] = [
+const SECURITY_SETTINGS: [&str; 14] = [
     "security",
     "tls-authority",
     "tls-certificate",
@@ -51,6 +51,10 @@ const SECURITY_SETTINGS: [&str; 10] = [
     "tls-peer-key",
     "tls-node-subject",
     "tls-user-subject",
+    "oidc-issuers",
+    "logins",
+    "kafka-logins",
+    "api-logins",
     "max-connections-per-address",
     "audit-retention-days",
 ];

@@ -80,9 +80,13 @@ pub struct LoginArgs {
     /// File with that password
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
     pub password_file: Option<PathBuf>,
-    /// Log in by the token in this file [default: $QUIPU_TOKEN]
+    /// Log in by the token in this file, which is read again for a new one [default: $QUIPU_TOKEN]
     #[arg(long, global = true, value_name = "FILE", help_heading = HEADING, hide_short_help = true)]
     pub token_file: Option<PathBuf>,
+    /// Only in a context: the file of `quipu login`.
+    #[arg(skip)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sign_in_file: Option<PathBuf>,
 }
 
 /// A batch's compression.

@@ -14,7 +14,7 @@ const HANDLER: &str = "read topic:t, read topic:g.dead-letters";
 
 /// Rows of operation ids, a valid query or body, and the required permissions.
 const TABLE: &[(&str, &str, &str)] = &[
-    ("list_topics list_groups", "", ""),
+    ("list_topics list_groups describe_login", "", ""),
     ("sql", r#"{"sql":"SELECT 1"}"#, ""),
     ("append append_to_key", "{}", "write topic:t"),
     ("append_atomic", r#"{"parts":[{"topic":"t","events":[1]}]}"#, "write topic:t"),

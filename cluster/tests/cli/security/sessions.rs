@@ -28,7 +28,7 @@ async fn choose(connection: &mut KafkaConnection, mechanism: &'static str) -> i1
     connection.call(1, &request).await.unwrap().error_code
 }
 
-async fn bearer(
+pub(crate) async fn bearer(
     connection: &mut KafkaConnection,
     acts_as: &str,
     token: &str,

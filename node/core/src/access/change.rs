@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-use super::{ANY, Access, Holder, Mechanism, Quota, Rule, SecretBytes, TokenRecord, Verifier};
+use super::{
+    ANY, Access, Holder, IssuedName, Mechanism, Quota, Rule, SecretBytes, TokenRecord, Verifier,
+};
 use crate::limits::{ACCESS_CHANGES_MAX, ACCESS_NAME_BYTES_MAX, ACCESS_ROWS_MAX, SALT_BYTES_MAX};
 use crate::metadata::MetadataOutcome;
 
@@ -125,6 +127,14 @@ impl AccessChanges {
 }
 
 impl AccessChange {
+    /// Whether the change is about a user or group of an issuer.
+    pub(super) fn names_issuer(&self) -> bool {
+        matches!(self,
+            Self::AddRule(Rule { user, .. })
+            | Self::RemoveRule(Rule { user, .. })
+            | Self::SetQuota(Holder::User(user), _) if user.contains(':'))
+    }
+
     fn check(&self) -> Result<(), String> {
         match self {
             Self::SetPassword(_, _, Some(verifier))
@@ -140,8 +150,12 @@ impl AccessChange {
             Self::AddUser(user)
             | Self::SetPassword(user, ..)
             | Self::RemoveUser(user)
-            | Self::AddToken(_, TokenRecord { user, .. })
-            | Self::SetQuota(Holder::User(user), _) => check_user(user),
+            | Self::AddToken(_, TokenRecord { user, .. }) => check_user(user),
+            Self::SetQuota(Holder::User(user), _) => match IssuedName::parse(user) {
+                Some(IssuedName::User { name, .. }) if !name.contains(ANY) => check_name(user),
+                Some(_) => Err("a quota is for one user, not for a group".to_owned()),
+                None => check_user(user),
+            },
             Self::AddRule(rule) | Self::RemoveRule(rule) => {
                 let address =
                     rule.host.parse().map(|address: std::net::IpAddr| address.to_canonical());
@@ -155,7 +169,7 @@ impl AccessChange {
                     return Err("* can stand only at the end of a name".to_owned());
                 }
                 check_name(name)?;
-                if rule.user == ANY { Ok(()) } else { check_user(&rule.user) }
+                check_principal(&rule.user)
             }
             Self::SetQuota(Holder::Client(id), _) => check_name(id),
             Self::RemoveToken(_) | Self::SetQuota(Holder::Default, _) => Ok(()),
@@ -180,6 +194,17 @@ impl fmt::Display for AccessChange {
             Self::RemoveRule(rule) => write!(f, "remove rule: {rule}"),
             Self::SetQuota(holder, quota) => write!(f, "set quota of {holder} to {quota:?}"),
         }
+    }
+}
+
+/// Checks whom a rule is for.
+fn check_principal(text: &str) -> Result<(), String> {
+    match IssuedName::parse(text) {
+        Some(IssuedName::User { name: ANY, .. }) => Ok(()),
+        Some(issued) if !issued.name().contains(ANY) => check_name(text),
+        None if text == ANY => Ok(()),
+        None if !text.contains(':') => check_user(text),
+        _ => Err("a rule is for USER, ISSUER:USER, ISSUER:*, group:ISSUER:GROUP or *".to_owned()),
     }
 }
 

@@ -1,11 +1,13 @@
 //! The access control tables of the cluster metadata: users, tokens, ACL rules and quotas.
 //!
 //! - `rule`: ACL rules and the authorization decision;
+//! - `issued`: the names of users and groups that an OpenID Connect issuer has;
 //! - `change`: the replicated command; `stored`: its encoding (docs/formats/access.md).
 //!
 //! The tables hold only hashes of passwords and tokens.
 
 mod change;
+mod issued;
 mod rule;
 mod stored;
 
@@ -15,6 +17,7 @@ use std::fmt;
 use bytes::Bytes;
 
 pub use self::change::{AccessChange, AccessChanges};
+pub use self::issued::IssuedName;
 pub use self::rule::{Operation, Pattern, Resource, ResourceKind, Rule};
 use crate::ids::TopicId;
 

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use super::{ANY, AUDIT_TOPIC, Access};
+use super::{ANY, AUDIT_TOPIC, Access, IssuedName};
 use crate::ids::TopicName;
 
 macro_rules! numbered {
@@ -88,7 +88,7 @@ pub struct Pattern {
 /// An ACL entry that allows or denies an operation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Rule {
-    /// A user name, or `*`.
+    /// A user name, an [`IssuedName`], or `*`.
     pub user: String,
     pub resources: Pattern,
     pub operation: Operation,
@@ -108,7 +108,19 @@ impl Access {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Option<&Rule> {
-        let own = [user, ANY].into_iter().filter_map(|user| self.rules.get(user)).flatten();
+        self.deciding_with_groups((user, &[], host), operation, resource)
+    }
+
+    /// Like [`Access::deciding`], for a user whom rules also mean by the names of `groups`.
+    #[must_use]
+    pub fn deciding_with_groups(
+        &self,
+        (user, groups, host): (&str, &[String], &str),
+        operation: Operation,
+        resource: Resource<'_>,
+    ) -> Option<&Rule> {
+        let names = [user, ANY].into_iter().chain(groups.iter().map(String::as_str));
+        let own = names.filter_map(|name| self.rules.get(name)).flatten();
         let from_there = own.filter(|rule| rule.host == ANY || rule.host == host);
         from_there.filter(|rule| rule.covers(operation, resource)).min_by_key(|rule| rule.allows)
     }
@@ -133,7 +145,8 @@ impl Access {
         // Validate a prefix by validating a name that starts with it.
         let example =
             name.strip_suffix(ANY).map_or_else(|| name.clone(), |prefix| format!("{prefix}a"));
-        if rule.user != ANY && !self.users.contains_key(&rule.user) {
+        let is_local = rule.user != ANY && IssuedName::parse(&rule.user).is_none();
+        if is_local && !self.users.contains_key(&rule.user) {
             Some(format!("there is no user {}", rule.user))
         } else if is_never_checked {
             Some(format!("no request needs {operation} on a {kind}"))
@@ -223,6 +236,26 @@ impl fmt::Display for Rule {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_denial_for_the_user_or_for_any_of_its_groups_wins() {
+        let mut access = Access::default();
+        for (user, allows) in [("group:a:ops", true), ("group:a:new", false), ("a:eve", false)] {
+            let (resources, host) = ("topic:*".parse().unwrap(), ANY.to_owned());
+            let rule =
+                Rule { user: user.into(), resources, operation: Operation::Read, allows, host };
+            access.rules.entry(rule.user.clone()).or_default().insert(rule);
+        }
+        let allows = |user, groups: &[&str]| {
+            let groups = Vec::from_iter(groups.iter().map(|name| format!("group:a:{name}")));
+            let topic = Resource(ResourceKind::Topic, "orders");
+            let rule = access.deciding_with_groups((user, &groups, "::1"), Operation::Read, topic);
+            rule.map(|rule| rule.allows)
+        };
+        assert_eq!(allows("a:ann", &["dev", "ops"]), Some(true));
+        assert_eq!(allows("a:ann", &["dev"]), None);
+        assert_eq!([allows("a:ann", &["ops", "new"]), allows("a:eve", &["ops"])], [Some(false); 2]);
+    }
 
     #[test]
     fn a_rule_that_no_request_matches_is_found() {

@@ -20,7 +20,13 @@ impl AccessChanges {
             matches!(change, AccessChange::AddRule(rule) | AccessChange::RemoveRule(rule)
             if rule.resources.kind == ResourceKind::TransactionalId)
         });
-        if names_transactional_id { FeatureLevel::TRANSACTIONS } else { FeatureLevel::ACCESS }
+        if self.changes.iter().any(AccessChange::names_issuer) {
+            FeatureLevel::ISSUERS
+        } else if names_transactional_id {
+            FeatureLevel::TRANSACTIONS
+        } else {
+            FeatureLevel::ACCESS
+        }
     }
 
     pub(crate) fn write(&self, writer: &mut Writer) {

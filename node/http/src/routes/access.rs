@@ -107,6 +107,22 @@ pub(super) struct NewToken {
     days: Option<u16>,
 }
 
+#[derive(Serialize, ToSchema)]
+pub(super) struct Login {
+    /// Absent without a login, and for a node's certificate.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user: Option<String>,
+    /// The groups in the token of an issuer, as rules name them.
+    groups: Vec<String>,
+}
+
+/// Say as whom the caller is logged in.
+#[utoipa::path(get, path = "/v1/login", tag = "cluster", responses((status = 200, body = Login)))]
+pub(super) async fn describe_login(session: Caller) -> Json<Login> {
+    let ctx = &session.ctx;
+    Json(Login { user: ctx.user().map(str::to_owned), groups: ctx.groups().to_vec() })
+}
+
 /// List users, tokens, rules and quotas.
 #[utoipa::path(get, path = "/v1/access", tag = "cluster", responses((status = 200, body = Access)))]
 pub(super) async fn describe_access(session: Caller) -> Reply<Json<Access>> {

@@ -72,4 +72,5 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(integrity::prove))
         .routes(routes!(access::describe_access, access::change_access))
         .routes(routes!(access::create_token))
+        .routes(routes!(access::describe_login))
 }

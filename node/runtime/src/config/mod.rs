@@ -3,6 +3,7 @@
 //!
 //! - `node_config`: the result, its defaults and its validation; `address`: "host:port";
 //!   `log_filter`: log levels; `security`: TLS and logins; `listeners`: multiple listeners;
+//!   `logins`: what each accepts; `issuers`: the file of OpenID Connect issuers;
 //! - `settings`: the table of all settings; `values`: parsing and formatting their values;
 //! - `args`, `raw`, `file`: the three sources; `error`: the errors;
 //! - `dev`: the defaults and rules of `--dev`;
@@ -18,8 +19,10 @@ mod dev;
 mod documents;
 mod error;
 mod file;
+mod issuers;
 mod listeners;
 mod log_filter;
+mod logins;
 mod node_config;
 mod raw;
 mod security;
@@ -35,8 +38,10 @@ pub use address::{Address, InvalidAddressError};
 pub use args::command;
 pub use documents::Document;
 pub use error::{ConfigError, Origin};
+pub use issuers::IssuerConfig;
 pub use listeners::{ListenerConfig, MoreListeners};
 pub use log_filter::{LogFilterError, log_filter};
+pub use logins::{ListenerLogins, LoginMethod, Logins};
 pub use node_config::{
     InvalidConfigError, LogConfig, LogFormat, NodeConfig, RegistryAccess, TableLogs,
 };

@@ -172,6 +172,7 @@ impl NodeConfig {
         self.check_kafka()?;
         self.check_more_listeners()?;
         self.security.check()?;
+        self.check_logins()?;
         if self.node_id == 0 {
             return invalid("node-id", "must be 1 or more");
         }

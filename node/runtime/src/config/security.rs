@@ -7,6 +7,8 @@ use std::str::FromStr;
 use quipu_secure::TlsFiles;
 use regex::Regex;
 
+use super::issuers::IssuerConfig;
+use super::logins::ListenerLogins;
 use super::node_config::InvalidConfigError;
 
 /// The security mode. Nodes in adjacent modes interoperate, which allows a rolling change.
@@ -41,6 +43,11 @@ pub struct SecurityConfig {
     pub node_subject: String,
     /// `tls-user-subject`.
     pub user_subject: String,
+    /// `oidc-issuers`.
+    pub issuers_file: Option<PathBuf>,
+    /// The contents of that file.
+    pub issuers: Vec<IssuerConfig>,
+    pub logins: ListenerLogins,
     /// `max-connections-per-address`.
     pub connections_per_address_max: u64,
     /// `audit-retention-days`.
@@ -60,6 +67,9 @@ impl Default for SecurityConfig {
             peer_key: None,
             node_subject: "OU=quipu-nodes".to_owned(),
             user_subject: "(?:CN=|DNS:)(.+)".to_owned(),
+            issuers_file: None,
+            issuers: Vec::new(),
+            logins: ListenerLogins::default(),
             connections_per_address_max: 10_000,
             audit_days: 90,
             is_simulated: false,

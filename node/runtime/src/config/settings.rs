@@ -6,11 +6,12 @@
 
 use toml::Value;
 
+use crate::config::issuers;
 use crate::config::node_config::{LogFormat, NodeConfig};
 use crate::config::values::{
-    addresses, bytes, directory, file, integer, joined, listeners, log_format, log_level,
-    milliseconds, number, optional_file, optional_listeners, optional_socket, optional_uuid,
-    origins, parsed, rack, socket, string, whole_milliseconds,
+    addresses, bytes, directory, file, integer, joined, listeners, log_format, log_level, logins,
+    logins_text, milliseconds, number, optional_file, optional_listeners, optional_socket,
+    optional_uuid, origins, parsed, rack, socket, string, whole_milliseconds,
 };
 use crate::limits;
 
@@ -223,6 +224,43 @@ pub const SETTINGS: &[Setting] = &[
         required: false,
         set: |config, text| parsed(text).map(|pattern| config.security.user_subject = pattern),
         show: |config| string(&config.security.user_subject),
+    },
+    Setting {
+        key: "oidc-issuers",
+        placeholder: "FILE",
+        help: "TOML file with the OpenID Connect issuers whose tokens log in, or `none`",
+        required: false,
+        set: |config, text| {
+            let path = optional_file(text)?;
+            config.security.issuers = path.as_deref().map_or(Ok(Vec::new()), issuers::read)?;
+            config.security.issuers_file = path;
+            Ok(())
+        },
+        show: |config| file(config.security.issuers_file.as_deref()),
+    },
+    Setting {
+        key: "logins",
+        placeholder: "METHODS,…",
+        help: "Logins of each gRPC listener, such as `certificate,oidc+token`, or `any`",
+        required: false,
+        set: |config, text| logins(text).map(|logins| config.security.logins.grpc = logins),
+        show: |config| logins_text(&config.security.logins.grpc),
+    },
+    Setting {
+        key: "kafka-logins",
+        placeholder: "METHODS,…",
+        help: "Logins of each Kafka listener, or `any`",
+        required: false,
+        set: |config, text| logins(text).map(|logins| config.security.logins.kafka = logins),
+        show: |config| logins_text(&config.security.logins.kafka),
+    },
+    Setting {
+        key: "api-logins",
+        placeholder: "METHODS",
+        help: "Logins of the HTTP API and the console, or `any`",
+        required: false,
+        set: |config, text| parsed(text).map(|logins| config.security.logins.api = logins),
+        show: |config| string(config.security.logins.api),
     },
     Setting {
         key: "schema-registry-authority",

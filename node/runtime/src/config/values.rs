@@ -14,6 +14,7 @@ use toml::Value;
 
 use crate::config::address::Address;
 use crate::config::log_filter::log_filter;
+use crate::config::logins::Logins;
 use crate::config::node_config::LogFormat;
 use crate::limits;
 
@@ -89,6 +90,19 @@ pub(super) fn optional_listeners<T>(
 pub(super) fn joined<T: Display>(first: Option<&T>, more: &[T]) -> Value {
     let Some(first) = first else { return string("none") };
     string(Vec::from_iter([first].into_iter().chain(more).map(T::to_string)).join(","))
+}
+
+/// Parses the logins of each listener. A single `any` stands for all listeners.
+pub(super) fn logins(text: &str) -> Result<Vec<Logins>, String> {
+    if text == "any" {
+        Ok(Vec::new())
+    } else {
+        text.split(',').map(|it| parsed(it.trim())).collect()
+    }
+}
+
+pub(super) fn logins_text(logins: &[Logins]) -> Value {
+    logins.split_first().map_or_else(|| string("any"), |(first, more)| joined(Some(first), more))
 }
 
 pub(super) fn optional_file(text: &str) -> Result<Option<PathBuf>, String> {

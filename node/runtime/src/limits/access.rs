@@ -76,3 +76,36 @@ pub const AUDIT_STORED_WITHIN: Duration = Duration::from_secs(1);
 
 /// The health check warns this many days before a certificate expires.
 pub const CERTIFICATE_WARNING_DAYS: u64 = 30;
+
+/// OpenID Connect issuers that a node trusts.
+pub const ISSUERS_MAX: usize = 16;
+
+/// Signing keys of one issuer. A token without a `kid` is tried with each.
+pub const ISSUER_KEYS_MAX: usize = 100;
+
+/// An issuer's configuration or key set. Entra's keys have about 15 KiB.
+pub const ISSUER_ANSWER_BYTES_MAX: usize = 1 << 20;
+
+/// How often a node fetches an issuer's keys, which is how long a removed key still logs in.
+pub const ISSUER_FETCHED_EVERY: Duration = Duration::from_secs(60);
+
+/// The same after a failure.
+pub const ISSUER_RETRIED_EVERY: Duration = Duration::from_secs(10);
+
+/// The least time between two fetches, however many tokens no key verifies.
+pub const ISSUER_FETCH_PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// Timeout of one fetch of an issuer's configuration and keys.
+pub const ISSUER_FETCH_WITHIN: Duration = Duration::from_secs(10);
+
+/// How long a login waits for a fetch, well within [`LOGIN_WITHIN`].
+pub const ISSUER_AWAITED_FOR: Duration = Duration::from_secs(4);
+
+/// An issuer's token without its signature. Entra's have about 12 KiB with 200 groups.
+pub const ISSUED_TOKEN_BYTES_MAX: usize = 24 << 10;
+
+/// Groups in such a token. Each is looked up for each permission.
+pub const ISSUED_GROUPS_MAX: usize = 1_000;
+
+/// The metadata of a gRPC call. It fits the largest token, also if that is sent as a password.
+pub const GRPC_METADATA_BYTES_MAX: u32 = 40 << 10;

@@ -21,12 +21,21 @@ use tokio::time::{Instant, timeout};
 
 use self::guarded::{ConnectionCounts, Guarded};
 use node_core::cause::Cause;
-use node_runtime::config::{NodeConfig, Security, SecurityConfig};
+use node_runtime::config::{LoginMethod, Logins, NodeConfig, Security, SecurityConfig};
 use node_runtime::env::{Certified, ConnectionInfo, Listener, Network, Socket};
 use node_runtime::limits;
 
 /// A callback that gets each rejected connection and the reason.
 pub type RejectionCallback = Arc<dyn Fn(&ConnectionInfo, &str) + Send + Sync>;
+
+/// What one listener accepts.
+#[derive(Clone, Copy)]
+pub struct Port {
+    pub protocol: Protocol,
+    pub logins: Logins,
+    /// Other nodes connect to it, so it takes their certificates whatever `logins` has.
+    pub is_for_nodes: bool,
+}
 
 /// Accepts connections on all ports of a node, and opens connections to other nodes for
 /// [`PeerNetwork`].
@@ -89,7 +98,7 @@ impl Acceptor {
     pub fn guard(
         self: &Arc<Self>,
         listener: Listener,
-        protocol: Protocol,
+        port: Port,
         refused: RejectionCallback,
     ) -> Listener {
         let acceptor = self.clone();
@@ -99,7 +108,7 @@ impl Acceptor {
             async move {
                 let socket = socket?;
                 let connection = socket.info.clone();
-                acceptor.admit(socket, protocol).await.inspect_err(|error| {
+                acceptor.admit(socket, port).await.inspect_err(|error| {
                     if error.kind() == io::ErrorKind::PermissionDenied {
                         refused(&connection, &error.to_string());
                     }
@@ -115,10 +124,14 @@ impl Acceptor {
         Listener { incoming, ..listener }
     }
 
-    async fn admit(&self, socket: Socket, protocol: Protocol) -> io::Result<Socket> {
+    async fn admit(&self, socket: Socket, port: Port) -> io::Result<Socket> {
+        let Port { protocol, logins, is_for_nodes } = port;
         let denied = |why| io::Error::new(io::ErrorKind::PermissionDenied, why);
-        let mut connection =
-            ConnectionInfo { is_encrypted: self.config.is_simulated, ..socket.info.clone() };
+        let mut connection = ConnectionInfo {
+            is_encrypted: self.config.is_simulated,
+            logins,
+            ..socket.info.clone()
+        };
         let permit = self
             .connection_counts
             .take(connection.address)
@@ -128,13 +141,19 @@ impl Acceptor {
         };
         let Accepted { stream, is_encrypted, certificate } =
             timeout(limits::LOGIN_WITHIN, keyring.accept(socket, protocol)).await??;
-        if !is_encrypted && self.config.mode == Security::Closed {
+        if !is_encrypted && (self.config.mode == Security::Closed || logins.needs_tls()) {
             return Err(denied("a connection without TLS"));
         }
         connection.is_encrypted = is_encrypted;
         if let Some(certificate) = certificate {
             connection.certified = self.owner_of(keyring, &certificate);
             connection.unnamed = connection.certified.is_none().then(|| certificate.to_string());
+        }
+        if !(logins.has(LoginMethod::Certificate) || is_for_nodes && connection.is_of_node()) {
+            (connection.certified, connection.unnamed) = (None, None);
+        }
+        if logins.has(LoginMethod::Anonymous) {
+            connection.logged_in.cancel();
         }
         let is_unauthenticated = self.config.mode >= Security::Require && !connection.is_of_node();
         let until = is_unauthenticated.then(|| connection.logged_in.clone());

@@ -1,5 +1,6 @@
-//! The background tasks of access control: confirming that the tables are current, exchanging quota
-//! usage, and storing audit events. Also handles the requests that other nodes send for these.
+//! The background tasks of access control: confirming that the tables are current, fetching the
+//! keys of issuers, exchanging quota usage, and storing audit events. Also handles the requests
+//! that other nodes send for these.
 
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ pub async fn run(ctx: Arc<RequestContext>) {
     };
     futures::join!(
         confirming,
+        ctx.issuers.refresh(),
         storing_repairs,
         share_usage(&ctx, &cluster_node),
         Box::pin(store_audit(&ctx, &cluster_node))

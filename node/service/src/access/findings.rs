@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use node_core::access::{AUDIT_ID, Access};
+use node_core::access::{AUDIT_ID, Access, IssuedName, Rule};
 use node_core::features::FeatureLevel;
 use quipu_proto::peer::v1 as pb;
 
 use super::{audit, background};
 use crate::{RequestContext, listeners};
+use node_oidc::{Issuer, Issuers};
 use node_replica::cluster_node::ClusterNode;
 use node_runtime::config::Security;
 use node_runtime::limits;
@@ -26,6 +27,8 @@ const REFUSED_FILES: &str =
 /// The advice for a node with which a new TLS handshake fails.
 const NO_TLS: &str = "give that node a certificate that every node's tls-authority trusts, before \
     open connections end; restart it only if it runs without TLS";
+
+const ISSUER: &str = "the keys from before stay in use; check the issuer, and oidc-issuers";
 
 /// Collects the findings of all reachable nodes, each with the ids of the nodes that report it. As
 /// a side effect, each of these nodes refreshes its access tables.
@@ -88,12 +91,15 @@ pub async fn of_node(
             }
         }
     }
+    for what in ctx.issuers.all().iter().filter_map(Issuer::trouble) {
+        add("issuer", &what, ISSUER);
+    }
     for (what, advice) in listeners::problems(ctx, cluster_node) {
         add("address", &what, advice);
     }
     let metadata = cluster_node.metadata();
     if ctx.security_mode() > Security::Off
-        && let Some(what) = ineffective_rules(metadata.access())
+        && let Some(what) = ineffective_rules(metadata.access(), &ctx.issuers)
     {
         add("ineffective_rule", &what, "add the user, or correct the rule with `quipu acl`");
     }
@@ -140,8 +146,13 @@ fn expiry(ends_ms: u64, now_ms: u64) -> Option<String> {
 
 /// Describes the rules that can never apply. Deny rules come first, because an ineffective one
 /// leaves access open.
-fn ineffective_rules(access: &Access) -> Option<String> {
-    let found = access.rules().filter_map(|rule| Some((rule, access.why_ineffective(rule)?)));
+fn ineffective_rules(access: &Access, issuers: &Issuers) -> Option<String> {
+    let unknown_issuer = |rule: &Rule| {
+        let name = IssuedName::parse(&rule.user)?.issuer();
+        issuers.named(name).is_none().then(|| format!("oidc-issuers has no issuer {name}"))
+    };
+    let why = |rule| unknown_issuer(rule).or_else(|| access.why_ineffective(rule));
+    let found = access.rules().filter_map(|rule| Some((rule, why(rule)?)));
     let mut found = Vec::from_iter(found);
     found.sort_by_key(|(rule, _)| rule.allows);
     let named = found.iter().take(RULES_NAMED_MAX).map(|(rule, why)| format!("`{rule}` ({why})"));

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use node_core::access::SecretBytes;
+use node_oidc::Identity;
 use quipu_secure::{Credentials, Secret};
 use serde::{Deserialize, Serialize};
 
-use super::{Caller, Principal, Proof};
+use super::{Caller, Issued, Principal, Proof};
 use crate::RequestContext;
 use node_runtime::config::Security;
 
@@ -27,6 +28,8 @@ enum Login {
     Password { user: String, keys: String },
     Token { user: String, id: u64 },
     Certificate { user: String, ends_ms: u64 },
+    Issued { user: String, groups: Vec<String>, ends_ms: u64, accepted_until_ms: u64 },
+    AnonymousUser { user: String },
 }
 
 impl RequestContext {
@@ -42,6 +45,11 @@ impl RequestContext {
             Principal::User(user, Proof::Certificate { ends_ms }) => {
                 Login::Certificate { user, ends_ms }
             }
+            Principal::User(user, Proof::Issued(issued)) => {
+                let Issued { ends_ms, accepted_until_ms, .. } = *issued;
+                Login::Issued { user, groups: issued.groups.clone(), ends_ms, accepted_until_ms }
+            }
+            Principal::User(user, Proof::Anonymous) => Login::AnonymousUser { user },
         })
     }
 
@@ -72,6 +80,10 @@ impl RequestContext {
             Login::Certificate { user, ends_ms } => {
                 Principal::User(user, Proof::Certificate { ends_ms })
             }
+            Login::Issued { user, groups, ends_ms, accepted_until_ms } => {
+                Issued::principal(Identity { user, groups, ends_ms }, accepted_until_ms)
+            }
+            Login::AnonymousUser { user } => Principal::User(user, Proof::Anonymous),
         };
         Some(self.for_caller(Caller { who, host, ..self.caller.clone() }))
     }

@@ -14,8 +14,12 @@ use quipu_secure::{Certificate, Credentials, Secret, Token};
 use super::{Caller, Principal, Proof};
 use crate::RequestContext;
 use crate::error::ApiError;
+use node_runtime::config::LoginMethod;
 use node_runtime::env::{Certified, ConnectionInfo, WorkClass, random_uuid, run_in_place};
 use node_runtime::limits;
+
+/// The user of a caller without a login, on a listener that accepts one. Kafka has the same name.
+const ANONYMOUS: &str = "ANONYMOUS";
 
 /// The state of a SCRAM exchange between its two steps.
 pub struct Scram {
@@ -46,6 +50,15 @@ impl RequestContext {
     /// the cluster allows that.
     pub async fn log_in_by_certificate(&self) -> Result<Arc<RequestContext>, ApiError> {
         match self.caller.connection.certified.clone() {
+            None if self.caller.connection.logins.has(LoginMethod::Anonymous) => {
+                if !self.confirmed()?.access().users.contains_key(ANONYMOUS) {
+                    let message =
+                        format!("there is no user {ANONYMOUS} for callers without a login");
+                    return Err(self.without_login(unauthenticated(message)));
+                }
+                let who = Principal::User(ANONYMOUS.to_owned(), Proof::Anonymous);
+                Ok(self.complete_login(who, "anonymous"))
+            }
             None => {
                 self.check_login().map_err(|error| self.without_login(error))?;
                 Ok(self.for_caller(self.caller.clone()))
@@ -75,9 +88,14 @@ impl RequestContext {
         }
         self.check_encrypted()
             .inspect_err(|_| self.record_limited("login", "without TLS", "failed"))?;
+        if let Some(token) = sent.as_ref().and_then(|sent| self.issued_token(sent)) {
+            self.check_method(LoginMethod::Oidc)?;
+            return self.log_in_issued(&token).await;
+        }
         match sent {
             None => self.attempt("", "malformed", async |_| None).await,
             Some(Credentials::Token(text)) => {
+                self.check_method(LoginMethod::Token)?;
                 let token = Token::of(&text);
                 let proved = async |access: &Access| {
                     let token = token?;
@@ -92,6 +110,7 @@ impl RequestContext {
                     .await
             }
             Some(Credentials::Password(user, password)) => {
+                self.check_method(LoginMethod::Password)?;
                 let proved = async |access: &Access| {
                     let check = || {
                         let proof = |password: &Secret| proof_of(access, &user, password);
@@ -110,6 +129,7 @@ impl RequestContext {
         mechanism: Mechanism,
         message: &[u8],
     ) -> Result<(Scram, String), ApiError> {
+        self.check_method(LoginMethod::Password)?;
         let mut exchange = Exchange::begin(message).ok_or_else(failed)?;
         let verifier = verifier_of(self.confirmed()?.access(), &exchange.user, mechanism);
         let nonce = random_uuid().simple().to_string();
@@ -144,13 +164,17 @@ impl RequestContext {
         }
         self.record_limited("refusal", "act as another user", "denied");
         let message = format!("{} can't act as another user", self.caller);
-        Err(ApiError::new(ErrorCode::Unauthenticated, message))
+        Err(unauthenticated(message))
     }
 
     /// How long the token of this login is still valid. `None` for other logins.
     pub fn token_left_ms(&self) -> Option<u64> {
-        let Principal::User(_, Proof::Token(id)) = &self.caller.who else { return None };
-        let ends_ms = self.cluster_node().ok()?.metadata().access().tokens.get(id)?.ends_ms;
+        let ends_ms = match &self.caller.who {
+            Principal::User(_, Proof::Token(id)) => {
+                self.cluster_node().ok()?.metadata().access().tokens.get(id)?.ends_ms
+            }
+            _ => self.caller.issued()?.ends_ms,
+        };
         Some(ends_ms.saturating_sub(self.node_ctx.clock.now_ms()))
     }
 
@@ -159,8 +183,18 @@ impl RequestContext {
         if self.caller.connection.is_encrypted {
             Ok(())
         } else {
-            Err(ApiError::new(ErrorCode::Unauthenticated, "passwords and tokens need TLS"))
+            Err(unauthenticated("passwords and tokens need TLS"))
         }
+    }
+
+    fn check_method(&self, method: LoginMethod) -> Result<(), ApiError> {
+        let logins = self.caller.connection.logins;
+        if logins.has(method) {
+            return Ok(());
+        }
+        let method = method.name();
+        self.record_limited("login", &format!("{method} on a listener for {logins}"), "failed");
+        Err(unauthenticated(format!("this listener has no login by {method}, only by {logins}")))
     }
 
     async fn attempt(
@@ -189,15 +223,19 @@ impl RequestContext {
                 "there is no user {}, or its certificate has ended; see `quipu user add`",
                 Certificate::unescape(claimed)
             );
-            return Err(ApiError::new(ErrorCode::Unauthenticated, message));
+            return Err(unauthenticated(message));
         }
         Err(failed())
     }
 
     /// Audits a missing login. If the caller's certificate maps to no user, adds that to the error.
     fn without_login(&self, error: ApiError) -> ApiError {
-        let Some(subject) = &self.caller.connection.unnamed else {
+        let ConnectionInfo { unnamed, logins, .. } = &self.caller.connection;
+        let Some(subject) = unnamed else {
             self.record_limited("refusal", "no login", "denied");
+            if logins.needs_tls() {
+                return unauthenticated(format!("this listener needs a login by {logins}"));
+            }
             return error;
         };
         let why = format!(
@@ -208,7 +246,7 @@ impl RequestContext {
         ApiError { message: format!("{}; {why}", error.message), ..error }
     }
 
-    fn complete_login(&self, who: Principal, how: &str) -> Arc<RequestContext> {
+    pub(super) fn complete_login(&self, who: Principal, how: &str) -> Arc<RequestContext> {
         self.caller.connection.logged_in.cancel();
         let ctx = self.for_caller(Caller { who, ..self.caller.clone() });
         ctx.record_limited("login", how, "ok");
@@ -253,5 +291,9 @@ fn stored(mechanism: Mechanism, Verifier { salt, iterations, keys }: &Verifier) 
 }
 
 fn failed() -> ApiError {
-    ApiError::new(ErrorCode::Unauthenticated, "the login failed: it is unknown, wrong or has ended")
+    unauthenticated("the login failed: it is unknown, wrong or has ended")
+}
+
+pub(super) fn unauthenticated(message: impl Into<String>) -> ApiError {
+    ApiError::new(ErrorCode::Unauthenticated, message)
 }

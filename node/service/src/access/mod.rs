@@ -1,6 +1,7 @@
 //! Authentication and authorization, shared by all protocols and evaluated anew for each request.
 //!
 //! - `login` authenticates, and `login_throttle` delays logins after failures.
+//! - `issued` logs in by the token of an OpenID Connect issuer.
 //! - `header_login` logs in by a request's headers; `forwarded` passes a login to another node.
 //! - `quotas` throttles callers, and `audit` writes the audit log.
 //! - `tables` reads and changes the access tables: users, tokens, rules (ACLs) and quotas.
@@ -17,6 +18,7 @@ pub mod background;
 pub mod findings;
 mod forwarded;
 mod header_login;
+mod issued;
 pub mod login;
 mod login_throttle;
 mod quotas;
@@ -36,6 +38,7 @@ use quipu_proto::v1::ErrorCode;
 use tokio::time::Instant;
 
 pub use self::header_login::HeaderLogin;
+use self::issued::Issued;
 pub use self::quotas::Meter;
 use super::RequestContext;
 use super::error::{ApiError, Detail};
@@ -82,8 +85,17 @@ enum Principal {
 enum Proof {
     Password(SecretBytes),
     Token(u64),
-    Certificate { ends_ms: u64 },
+    Certificate {
+        ends_ms: u64,
+    },
+    /// The token of an issuer. Its user has no row in the tables.
+    Issued(Arc<Issued>),
+    /// None, on a listener that accepts that.
+    Anonymous,
 }
+
+/// Whom a request is from, as rules see it: the user, the names of its groups, and the host.
+type Subject<'a> = (&'a str, &'a [String], &'a str);
 
 pub fn topic(name: &TopicName) -> Resource<'_> {
     Resource(ResourceKind::Topic, name.as_str())
@@ -190,6 +202,8 @@ impl RequestContext {
                 let metadata = self.confirmed()?;
                 if proof.holds(metadata.access(), name, self.node_ctx.clock.now_ms()) {
                     Ok(Some(metadata))
+                } else if matches!(proof, Proof::Issued(_)) {
+                    refused("the token of this login has expired")
                 } else {
                     refused("this login was revoked, or has ended")
                 }
@@ -217,9 +231,17 @@ impl Caller {
         if let Principal::User(name, _) = &self.who { Some(name) } else { None }
     }
 
+    fn issued(&self) -> Option<&Issued> {
+        if let Principal::User(_, Proof::Issued(issued)) = &self.who { Some(issued) } else { None }
+    }
+
+    fn subject(&self) -> Option<Subject<'_>> {
+        Some((self.user()?, self.issued().map_or(&[], |issued| &issued.rule_names), &self.host))
+    }
+
     fn may(&self, access: &Access, operation: Operation, resource: Resource<'_>) -> bool {
         let rule =
-            self.user().and_then(|user| access.deciding((user, &self.host), operation, resource));
+            self.subject().and_then(|it| access.deciding_with_groups(it, operation, resource));
         rule.is_some_and(|rule| rule.allows)
     }
 
@@ -229,7 +251,7 @@ impl Caller {
         operation: Operation,
         resource: Resource<'_>,
     ) -> Option<String> {
-        denied_origin(metadata, (self.user()?, &self.host), operation, resource)
+        denied_origin(metadata, self.subject()?, operation, resource)
     }
 }
 
@@ -237,7 +259,7 @@ impl Caller {
 /// rules deny the operation anyway, since the user may then not know of those topics.
 fn denied_origin(
     metadata: &MetadataState,
-    user_and_host: (&str, &str),
+    subject: Subject<'_>,
     operation: Operation,
     resource: Resource<'_>,
 ) -> Option<String> {
@@ -246,7 +268,8 @@ fn denied_origin(
     }
     let may_read = |name: &str| {
         let topic = Resource(ResourceKind::Topic, name);
-        metadata.access().deciding(user_and_host, operation, topic).is_some_and(|rule| rule.allows)
+        let rule = metadata.access().deciding_with_groups(subject, operation, topic);
+        rule.is_some_and(|rule| rule.allows)
     };
     let denied = copies::origins(metadata, resource.1).into_iter().find(|name| !may_read(name))?;
     may_read(resource.1).then(|| denied.to_owned())
@@ -264,11 +287,16 @@ impl fmt::Display for Caller {
 
 impl Proof {
     fn holds(&self, access: &Access, user: &str, now_ms: u64) -> bool {
-        access.users.get(user).is_some_and(|passwords| match self {
-            Proof::Password(keys) => passwords.values().any(|password| password.keys == *keys),
-            Proof::Token(id) => access.tokens.get(id).is_some_and(|token| now_ms < token.ends_ms),
-            Proof::Certificate { ends_ms } => now_ms < *ends_ms,
-        })
+        match (self, access.users.get(user)) {
+            (Proof::Issued(issued), _) => now_ms < issued.accepted_until_ms,
+            (_, None) => false,
+            (Proof::Password(keys), Some(passwords)) => {
+                passwords.values().any(|it| it.keys == *keys)
+            }
+            (Proof::Token(id), _) => access.tokens.get(id).is_some_and(|it| now_ms < it.ends_ms),
+            (Proof::Certificate { ends_ms }, _) => now_ms < *ends_ms,
+            (Proof::Anonymous, _) => true,
+        }
     }
 }
 

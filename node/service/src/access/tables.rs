@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use node_core::access::{
-    AccessChange, AccessChanges, Mechanism, Rule, SecretBytes, TokenRecord, Verifier,
+    AccessChange, AccessChanges, IssuedName, Mechanism, Rule, SecretBytes, TokenRecord, Verifier,
 };
 use node_core::metadata::{MetadataCommand, MetadataOutcome, MetadataState};
 use quipu_secure::{Secret, Token};
 use tokio::time::Instant;
 
 use super::login::hash_of;
-use super::{Operation, Resource, findings, random_bytes};
+use super::{Operation, Resource, findings, issued, random_bytes};
 use crate::error::ApiError;
 use crate::topics::{Repeat, propose};
 use crate::{ApiResult, RequestContext, route};
@@ -107,16 +107,30 @@ pub async fn explain(ctx: &RequestContext, question: Rule) -> Result<(bool, Stri
     let metadata = if is_own { fresh(ctx).await? } else { newest(ctx).await? };
     let access = metadata.access();
     let resource = Resource(resources.kind, &resources.name);
-    if let Some(origin) = super::denied_origin(&metadata, (&user, &host), operation, resource) {
+    let issued = IssuedName::parse(&user);
+    let groups = match ctx.caller.issued() {
+        Some(own) if is_own => own.rule_names.clone(),
+        _ => Vec::from_iter(issued.map(|it| issued::all_users_of(it.issuer()))),
+    };
+    let subject = (user.as_str(), &groups[..], host.as_str());
+    if let Some(origin) = super::denied_origin(&metadata, subject, operation, resource) {
         return Ok((false, format!("it has copies of topic:{origin}, which {user} may not read")));
     }
-    Ok(match access.deciding((&user, &host), operation, resource) {
-        _ if !access.users.contains_key(&user) => (false, format!("there is no user {user}")),
+    // Only a token says in which groups its user is.
+    let unless = match issued {
+        Some(IssuedName::User { .. }) if !is_own => ", apart from the rules of the user's groups",
+        _ => "",
+    };
+    Ok(match access.deciding_with_groups(subject, operation, resource) {
+        _ if issued.is_none() && !access.users.contains_key(&user) => {
+            (false, format!("there is no user {user}"))
+        }
         _ if ctx.modifies_audit(operation, resource) => {
             (false, "only nodes write the audit".to_owned())
         }
-        Some(rule) => (rule.allows, rule.to_string()),
-        None => (false, "no rule allows it".to_owned()),
+        Some(rule) if rule.allows => (true, format!("{rule}{unless}")),
+        Some(rule) => (false, rule.to_string()),
+        None => (false, format!("no rule allows it{unless}")),
     })
 }
 
@@ -124,7 +138,8 @@ pub async fn explain(ctx: &RequestContext, question: Rule) -> Result<(bool, Stri
 /// that name. Such a rule would never apply, so a deny rule would silently have no effect.
 async fn check_subjects(ctx: &RequestContext, changes: &[AccessChange]) -> Result<(), ApiError> {
     let is_subject = |user: &str| {
-        user.split_once('=').is_some_and(|(_, value)| value.starts_with(|first| first != '='))
+        let has_value = |(_, value): (&str, &str)| value.starts_with(|first| first != '=');
+        user.split_once('=').is_some_and(has_value) && IssuedName::parse(user).is_none()
     };
     let mut subjects = Vec::new();
     for change in changes {
