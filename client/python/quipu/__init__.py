@@ -2,7 +2,8 @@
 
 `_calls`, `_sql`, `_group`, `_repository`, `_decision` and `_projection` hold the logic once, as
 generators that yield requests.
-`_session` adds retries and failover, and `_urllib3` and `_aiohttp` do the I/O.
+`_session` adds retries and failover, and `_login` renews tokens.
+`_urllib3` and `_aiohttp` do the I/O.
 `aio` has the public classes, and `_blocking` is generated from it.
 `_handlers`, `_progress` and `_dead_letters` run `process` for both, on asyncio.
 """
@@ -21,6 +22,7 @@ from ._errors import (
     UnavailableError,
 )
 from ._event_types import EventTypes
+from ._login import client_credentials
 from ._snapshots import Snapshots
 from ._types import (
     Ancestor,
@@ -68,5 +70,6 @@ __all__ = [
     "Topic",
     "UnavailableError",
     "caused_by",
+    "client_credentials",
     "copy_of",
 ]

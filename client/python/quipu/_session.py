@@ -10,6 +10,7 @@ import uuid
 import warnings
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
+from concurrent.futures import Future
 from contextlib import contextmanager
 from decimal import Decimal
 from ssl import SSLContext
@@ -19,6 +20,7 @@ from urllib.parse import urlencode, urlsplit
 from ._errors import QuipuWarning, UnavailableError, error_of
 from ._event_types import EventTypes
 from ._json import is_record, to_json
+from ._login import RenewedToken, problem_of
 from ._types import Event, Json, cloud_event_of, event_of
 
 T = TypeVar("T")
@@ -33,6 +35,7 @@ OUTAGE_PAUSE_SECONDS = 1.0
 TOKEN_HEADER = "Quipu-Token"
 # A client keeps so many of its highest tokens, in case that the nodes refuse one of `observe`.
 TOKENS_MAX = 16
+TOKEN_POLL_SECONDS = 0.005
 
 
 class Request(NamedTuple):
@@ -67,7 +70,7 @@ class Session:
         *,
         user: str | None = None,
         password: str = "",
-        token: str | None = None,
+        token: str | Callable[[], str] | None = None,
         ssl: SSLContext | None = None,
         client_id: str | None = None,
         timeout: float = 30.0,
@@ -75,7 +78,8 @@ class Session:
     ) -> None:
         """`urls` are nodes or a load balancer. Default: `$QUIPU_URL`, or a local cluster.
 
-        A call is retried for `timeout` seconds. `token` is a login, unlike the property.
+        A call is retried for `timeout` seconds. `token` is a login, unlike the property; a function
+        is called for each new token, on another thread.
         With `types`, the data of events are objects of the application's classes.
         """
         if not isinstance(types, EventTypes | None):
@@ -92,7 +96,8 @@ class Session:
         self._headers = {"Content-Type": "application/json"}
         if client_id is not None:
             self._headers["Quipu-Client-Id"] = client_id
-        if token is not None:
+        self._login = RenewedToken(token) if callable(token) else None
+        if isinstance(token, str):
             self._headers["Authorization"] = f"Bearer {token.strip()}"
         elif user is not None:
             login = b64encode(f"{user}:{password}".encode()).decode()
@@ -100,7 +105,7 @@ class Session:
         schemes = {urlsplit(url).scheme for url in self._urls}
         if not schemes or not schemes <= {"http", "https"}:
             raise ValueError("a URL begins with http:// or https://")
-        if "Authorization" in self._headers and "http" in schemes:
+        if (self._login or "Authorization" in self._headers) and "http" in schemes:
             raise ValueError("a login needs https")
 
     @property
@@ -148,10 +153,8 @@ class Session:
         while True:
             node, token = self._node, self.token
             sent = all_headers | {TOKEN_HEADER: token} if token else all_headers
-            response = yield Request(method, self._urls[node] + target, sent, content, seconds)
-            if isinstance(response, Response) and response.token:
-                self.observe(response.token)
-            succeeded, answer = _parse(self._urls[node], response)
+            request = Request(method, self._urls[node] + target, sent, content, seconds)
+            succeeded, answer = yield from self._attempt(self._urls[node], request)
             if succeeded:
                 for warning in answer.get("warnings", ()):
                     warn(warning)
@@ -170,6 +173,35 @@ class Session:
                 raise error_of(answer | {"outcome": "unknown" if is_unknown else "definite"})
             self._node = (node + 1) % len(self._urls)
             yield next(pauses)
+
+    def _attempt(self, url: str, request: Request) -> Steps[tuple[bool, Any]]:
+        """Sends a request with the current login. Returns what `_parse` does."""
+        login = self._login.current() if self._login else None
+        if isinstance(login, Future):
+            try:
+                login = yield from self._result(login, request.seconds)
+            except Exception as error:
+                return False, problem_of(error)
+        if login:
+            request = request._replace(
+                headers=request.headers | {"Authorization": f"Bearer {login}"}
+            )
+        response = yield request
+        if isinstance(response, Response) and response.token:
+            self.observe(response.token)
+        succeeded, answer = _parse(url, response)
+        if self._login and login and not succeeded and answer["code"] == "UNAUTHENTICATED":
+            answer["retriable"] = self._login.on_refused(login)
+        return succeeded, answer
+
+    def _result(self, fetch: Future[str], seconds: float) -> Steps[str]:
+        """Waits in pauses, which suit both the blocking client and that for asyncio."""
+        deadline = time.monotonic() + seconds
+        while not fetch.done():
+            if time.monotonic() >= deadline:
+                raise TimeoutError("no answer in time")
+            yield TOKEN_POLL_SECONDS
+        return fetch.result()
 
     @contextmanager
     def _idempotency(self) -> Iterator[dict[str, str]]:

@@ -29,6 +29,7 @@ export type { Commit, ConsumeOptions, Handler } from "./group.js";
 export type { ProcessOptions } from "./handlers.js";
 export { parseJson, stringifyJson } from "./json.js";
 export type { Key, KeyVersion } from "./keys.js";
+export { type ClientCredentials, clientCredentials, type TokenSource } from "./login.js";
 export { Projection, type ProjectionOptions } from "./projection.js";
 export { Repository, type RepositoryOptions } from "./repository.js";
 export { optional, type Shape } from "./shapes.js";

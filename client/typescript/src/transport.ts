@@ -5,12 +5,13 @@ import { errorOf, type Problem, UnavailableError } from "./errors.js";
 import type { EventTypes, Untyped } from "./event-types.js";
 import { type CloudEvent, cloudEventOf, type EventJson, eventOf } from "./events.js";
 import { parseJson } from "./json.js";
+import { problemOf, RenewedToken, type TokenSource } from "./login.js";
 
 export interface ClientOptions<E = Untyped> {
   user?: string;
   password?: string;
-  /** A login, unlike the client's property `token`. */
-  token?: string;
+  /** A login, unlike the client's property `token`. A function is called for each new token. */
+  token?: string | TokenSource;
   /** Names the program, for quotas and the audit. */
   clientId?: string;
   /** How long a call is retried. Default: 30 s. */
@@ -51,6 +52,7 @@ export class Transport {
   readonly #urls: string[];
   readonly #headers: Record<string, string> = { "content-type": "application/json" };
   readonly #fetch: typeof fetch;
+  readonly #login?: RenewedToken;
   readonly #types?: EventTypes;
   #node = 0;
   #tokens: string[] = [];
@@ -65,11 +67,12 @@ export class Transport {
     const { user, password = "", token, clientId } = options;
     if (clientId) this.#headers["quipu-client-id"] = clientId;
     if (user) this.#headers.authorization = `Basic ${toBase64(`${user}:${password}`)}`;
-    if (token) this.#headers.authorization = `Bearer ${token.trim()}`;
+    if (typeof token === "function") this.#login = new RenewedToken(token);
+    else if (token) this.#headers.authorization = `Bearer ${token.trim()}`;
     if (!list.length || !list.every((url) => /^https?:\/\//.test(url))) {
       throw new RangeError("a URL begins with http:// or https://");
     }
-    if (this.#headers.authorization && list.some((url) => url.startsWith("http:"))) {
+    if ((user || token) && list.some((url) => url.startsWith("http:"))) {
       throw new RangeError("a login needs https");
     }
   }
@@ -140,6 +143,16 @@ export class Transport {
 
   /** Sends a call once. It throws only if the caller aborts it. */
   async attempt<T>(method: string, path: string, call: Call): Promise<{ answer: T } | Problem> {
+    if (!this.#login) return this.#send(method, path, call);
+    const login = await this.#login.current().catch(problemOf);
+    if (typeof login !== "string") return login;
+    const headers = { ...call.headers, authorization: `Bearer ${login}` };
+    const result = await this.#send<T>(method, path, { ...call, headers });
+    const isRefused = "code" in result && result.code === "UNAUTHENTICATED";
+    return isRefused ? { ...result, retriable: this.#login.onRefused(login) } : result;
+  }
+
+  async #send<T>(method: string, path: string, call: Call): Promise<{ answer: T } | Problem> {
     const url = this.#urls[this.#node];
     const pairs = Object.entries(call.query ?? {}).filter(([, value]) => value !== undefined);
     const query = new URLSearchParams(pairs.map(([name, value]) => [name, String(value)]));

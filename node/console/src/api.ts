@@ -1,29 +1,25 @@
-// Calls the node's public HTTP API with the user's login, which stays in this tab.
+// Calls the node's public HTTP API with the user's login.
 
 import { AccessError, errorOf, QuipuError } from "client/errors";
-import { type Call, type ClientOptions, Transport } from "client/transport";
+import { type Call, Transport } from "client/transport";
 import { useEffect, useReducer, useState } from "preact/hooks";
 import { parseExactly } from "./json";
-
-export const login = JSON.parse(sessionStorage.getItem("login") ?? "null") as ClientOptions | null;
+import { clientLogin } from "./session";
 
 const transport = new Transport(new URL(".", location.href).href, {
-  ...login,
+  ...clientLogin(),
   clientId: "console",
   // The views show warnings themselves.
   onWarning: () => {},
 });
 
-export function setLogin(login: ClientOptions | null) {
-  sessionStorage.setItem("login", JSON.stringify(login));
-  location.reload();
-}
-
 /** Makes a call once. */
 export async function send<T>(method: string, path: string, call: Call = {}): Promise<T> {
   const result = await transport.attempt<T>(method, path, { parseJson: parseExactly, ...call });
   if ("answer" in result) return result.answer;
-  if (result.status === 401) dispatchEvent(new Event("unauthenticated"));
+  if (result.code === "UNAUTHENTICATED" && !result.retriable) {
+    dispatchEvent(new CustomEvent("unauthenticated", { detail: errorOf(result) }));
+  }
   throw errorOf(result);
 }
 

@@ -3,8 +3,9 @@
 import { type ComponentType, render } from "preact";
 import { useErrorBoundary, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { href, type Params, useAddress } from "./address";
-import { login, setLogin } from "./api";
-import { Field, Form } from "./form";
+import { useGet } from "./api";
+import { Form } from "./form";
+import { finishSignIn, login, logOut } from "./session";
 import { Failure } from "./table";
 import { Access } from "./views/access";
 import { Cluster } from "./views/cluster";
@@ -12,6 +13,7 @@ import { DeadLetters } from "./views/dead-letters";
 import { OneEvent } from "./views/events";
 import { Group, Groups } from "./views/groups";
 import { Key } from "./views/key";
+import { Login } from "./views/login";
 import { Overview } from "./views/overview";
 import { Rules } from "./views/rules";
 import { Sql } from "./views/sql";
@@ -48,16 +50,19 @@ const VIEWS = new Map<string, [ComponentType<{ params: Params }>, keyof typeof M
   ["access", [Access, "Access"]],
 ]);
 
-function Console() {
+/** `failure` is why the sign-in has failed from which the browser returns. */
+function Console({ failure }: { failure?: Error }) {
   const { view, params } = useAddress();
-  const [needsLogin, setNeedsLogin] = useState(false);
+  const [refusal, setRefusal] = useState(failure);
   const main = useRef<HTMLElement>(null);
   const item = VIEWS.get(view)?.[1];
   const { key, key_base64, id, topic, group } = params;
   const subject = [view === "key" && (key ?? key_base64), id, topic, group, view, "Quipu"]
     .filter(Boolean)
     .join(" · ");
-  useLayoutEffect(() => addEventListener("unauthenticated", () => setNeedsLogin(true)), []);
+  useLayoutEffect(() => {
+    addEventListener("unauthenticated", (it) => setRefusal((it as CustomEvent<Error>).detail));
+  }, []);
   // BEFORE the view is painted: later, this would take the focus from where the user has put it.
   useLayoutEffect(() => {
     document.title = subject;
@@ -84,10 +89,14 @@ function Console() {
         >
           <input name="id" aria-label="Event id" placeholder="Event or correlation id" required />
         </Form>
-        {login && <button onClick={() => setLogin(null)}>Log out {login.user}</button>}
+        {login && <LogOut />}
       </header>
       <main ref={main} tabIndex={-1}>
-        {needsLogin ? <Login /> : <View key={subject} view={view} params={params} />}
+        {refusal ? (
+          <Login error={login ? refusal : failure} />
+        ) : (
+          <View key={subject} view={view} params={params} />
+        )}
       </main>
       <footer class="dim">Times are in {Intl.DateTimeFormat().resolvedOptions().timeZone}.</footer>
     </>
@@ -101,21 +110,16 @@ function View({ view, params }: { view: string; params: Params }) {
   return <Failure error={error ?? new Error("There is no such view.")} />;
 }
 
-function Login() {
-  if (location.protocol !== "https:") {
-    return <Failure error={new Error("This cluster needs a login. Open it with https://.")} />;
-  }
+function LogOut() {
+  const { user, groups } = useGet<{ user?: string; groups: string[] }>("/v1/login").data ?? {};
   return (
-    <section>
-      <h1>Log in</h1>
-      {login && <Failure error={new Error("The login is unknown, wrong or has ended.")} />}
-      <Form button="Log in" submit={setLogin}>
-        <Field label="User" name="user" />
-        <Field label="Password" name="password" type="password" />
-        <Field label="Or a token" name="token" type="password" />
-      </Form>
-    </section>
+    <button class="user" onClick={logOut} title={[user, ...(groups ?? [])].join("\n")}>
+      Log out {user}
+    </button>
   );
 }
 
-render(<Console />, document.body);
+const show = (failure?: Error) => render(<Console failure={failure} />, document.body);
+const signIn = finishSignIn();
+if (signIn) signIn.catch(show);
+else show();

@@ -100,7 +100,14 @@ function Permissions({ users, rules }: Tables) {
       <section>
         <h2>Add permissions</h2>
         <Form button="Add" submit={add}>
-          <Field label="User" name="user" suggestions={users.map((user) => user.name)} required />
+          <Field
+            label="User"
+            name="user"
+            hint="ann, acme:ann, group:acme:ops"
+            suggestions={users.map((user) => user.name)}
+            required
+            wide
+          />
           <Choice label="Role or operation" name="operation" options={OPERATIONS} />
           <Field
             label="Resources; none for the cluster"
