@@ -39,6 +39,9 @@ tls:
   # offer, require or closed. Change a running cluster one step at a time.
   security: closed
 
+# The file of docs/operating/openid.md; use --set-file oidcIssuers=issuers.toml.
+oidcIssuers: ""
+
 # For clients outside Kubernetes.
 external:
   # The host of each pod's Kafka Service, such as "{pod}.events.example.com". Empty for none.

@@ -21,6 +21,13 @@
 {{- $_ = set $config (print "tls-" $name) (print "/etc/quipu/tls/" $file) }}
 {{- end }}
 {{- end }}
+{{- /* As an annotation, a change of the issuers restarts the nodes. */}}
+{{- $annotations := deepCopy .Values.podAnnotations }}
+{{- with .Values.oidcIssuers }}
+{{- if not $.Values.tls.secret }}{{ fail "oidcIssuers needs tls.secret" }}{{ end }}
+{{- $_ = set $annotations "quipu/oidc-issuers" . }}
+{{- $_ = set $config "oidc-issuers" "/etc/quipu/oidc/issuers.toml" }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -36,7 +43,7 @@ spec:
   template:
     metadata:
       labels: {{- $labels | nindent 8 }}
-      annotations: {{ toJson .Values.podAnnotations }}
+      annotations: {{ toJson $annotations }}
     spec:
       {{- include "quipu.pod" . | nindent 6 }}
       serviceAccountName: {{ .Values.serviceAccountName | quote }}
@@ -107,7 +114,18 @@ spec:
             - { name: data, mountPath: /var/lib/quipu }
       {{- with .Values.tls.secret }}
             - { name: tls, mountPath: /etc/quipu/tls }
-      volumes: [{ name: tls, secret: { secretName: {{ quote . }} } }]
+            {{- if $.Values.oidcIssuers }}
+            - { name: oidc, mountPath: /etc/quipu/oidc }
+            {{- end }}
+      volumes:
+        - { name: tls, secret: { secretName: {{ quote . }} } }
+        {{- if $.Values.oidcIssuers }}
+        - name: oidc
+          downwardAPI:
+            items:
+              - path: issuers.toml
+                fieldRef: { fieldPath: "metadata.annotations['quipu/oidc-issuers']" }
+        {{- end }}
       {{- end }}
   volumeClaimTemplates:
     - metadata:
