@@ -11,7 +11,7 @@ readonly TURNS=(
   "zoo"
   "kafka-migration kafka-streams kafka-flink package client-packages"
   "sql openapi console"
-  "strict-sim fuzz rustdoc"
+  "strict-sim fuzz rustdoc openid"
 )
 read -ra SUITE_NAMES <<<"${TURNS[*]}"
 readonly SUITE_NAMES
@@ -130,6 +130,7 @@ scenes() {
 }
 
 suite_console() { scenes test_console{,_tasks}.py; }
+suite_openid() { scenes test_openid.py; }
 suite_racks() { need prometheus --version && scenes test_racks.py -rP; }
 suite_openapi() { scenes test_openapi.py -rP; }
 suite_client_packages() { scenes test_packages.py; }

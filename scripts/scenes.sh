@@ -52,9 +52,13 @@ case ${1:-} in
     python client/scenes/bench.py
     ;;
   *)
-    if [[ $* != *.py* || $* == *console* ]]; then
+    if [[ $* != *.py* || $* == *console* || $* == *openid* ]]; then
       need chromium chromium --version
       npm_install node/console
+    fi
+    if [[ $* != *.py* || $* == *openid* ]]; then
+      need default-jdk-headless javac --version
+      need maven mvn --version
     fi
     if [[ $* != *.py* || $* == *projections* ]]; then
       need postgresql compgen -G '/usr/lib/postgresql/*/bin/initdb'

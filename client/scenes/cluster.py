@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlencode
 
+import quipu
 import urllib3
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -39,6 +40,8 @@ class Cluster:
         self.folder, self.flags = folder, flags
         self.env = os.environ | variables | {"PATH": f"{BIN}:{os.environ['PATH']}"}
         self.env.pop("QUIPU_NODES", None)
+        # The login of `send` and `client`, if they need one.
+        self.token = None
 
     def __enter__(self):
         for tries_left in range(5, -1, -1):
@@ -85,10 +88,14 @@ class Cluster:
         )
         return name
 
+    def client(self):
+        return quipu.Client(self.urls, token=self.token, ssl=self.ssl)
+
     def send(self, method, path, body=None, headers=None, node=0, stream=False, **query):
         """Returns the response, whatever its status. Write `from_` for the parameter `from`."""
         content = body if body is None or isinstance(body, bytes) else json.dumps(body)
-        headers = {"Content-Type": "application/json"} | (headers or {})
+        login = {"Authorization": f"Bearer {self.token}"} if self.token else {}
+        headers = {"Content-Type": "application/json"} | login | (headers or {})
         query = urlencode({name.rstrip("_"): value for name, value in query.items()})
         url = f"{self.urls[node]}/v1/{path}?{query}"
         return self.http.urlopen(

@@ -253,7 +253,7 @@ def test_access_needs_the_users_own_login(secure, page):
     page.get_by_label("User").fill("root")
     review(page, "login")
     enter(page, "Password", "wrong")
-    expect(page.get_by_text("The login is unknown")).to_be_visible()
+    expect(page.get_by_text("the login failed")).to_be_visible()
     page.get_by_label("User").fill("root")
     enter(page, "Password", "pässword")
     expect(page.get_by_role("cell", name="topic:_audit", exact=True)).to_be_visible()

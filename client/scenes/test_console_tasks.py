@@ -78,7 +78,7 @@ def test_a_topic_is_created_changed_and_given_partitions(cluster, page):
 
 def test_events_of_several_topics_are_found_by_time_copied_and_exported(cluster, page):
     page.context.grant_permissions(["clipboard-read", "clipboard-write"])
-    client, topics = quipu.Client(cluster.urls), [cluster.topic(3, keys=None) for _ in range(2)]
+    client, topics = cluster.client(), [cluster.topic(3, keys=None) for _ in range(2)]
     for number in range(60):
         event = {"specversion": "1.0", "id": f"e{number}", "source": "/", "type": "=1+1"}
         time = f"2026-03-01T10:{number:02}:00Z"
@@ -128,7 +128,7 @@ def test_an_erased_key_shows_only_its_later_events(cluster, page):
 
 
 def test_long_names_long_errors_and_a_deep_trace_stay_in_sight(cluster, page):
-    client, group = quipu.Client(cluster.urls), LONG[:150]
+    client, group = cluster.client(), LONG[:150]
     cluster.topic(1, LONG, events="indexed")
     for number in range(50):
         cause = {"causationid": f"step-{number - 1 - number % 7 // 6}"} if number else {}
@@ -172,7 +172,7 @@ def test_long_names_long_errors_and_a_deep_trace_stay_in_sight(cluster, page):
 
 
 def test_a_rule_shows_its_definition_deadlines_and_circuit(cluster, page):
-    client = quipu.Client(cluster.urls)
+    client = cluster.client()
     for name in ["bills", "reminders"]:
         cluster.topic(2, name)
     (cluster.folder / "desk.toml").write_text(RULES)

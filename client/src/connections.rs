@@ -196,7 +196,7 @@ impl Connections {
     /// The connection to `address`, opened if there is none.
     ///
     /// # Errors
-    /// If the node is unreachable, or there is no token. Nothing was sent, so a retry is always safe.
+    /// If the node is unreachable, or there is no token. Nothing was sent, so a retry is safe.
     pub(crate) async fn get(&self, address: &str) -> Result<Connection, CallError> {
         let alias = self.open().aliases.get(address).cloned();
         let address = alias.as_deref().unwrap_or(address);

@@ -119,7 +119,7 @@ async fn send(
 ) -> Result<Value, OauthError> {
     let url = request.uri_ref().map(ToString::to_string).unwrap_or_default();
     if !web::is_protected(&url) {
-        return Err(refused("bad_url", format!("an issuer's URL needs https, unlike {url:?}")));
+        return Err(refused("bad_url", "an issuer's URL begins with https://".to_owned()));
     }
     let body = form_urlencoded::Serializer::new(String::new()).extend_pairs(form).finish();
     let request = request

@@ -15,7 +15,10 @@ const transport = new Transport(new URL(".", location.href).href, {
 
 /** Makes a call once. */
 export async function send<T>(method: string, path: string, call: Call = {}): Promise<T> {
-  const result = await transport.attempt<T>(method, path, { parseJson: parseExactly, ...call });
+  const attempt = () => transport.attempt<T>(method, path, { parseJson: parseExactly, ...call });
+  let result = await attempt();
+  // The node has refused the token and done nothing; the next attempt has a new one.
+  if ("status" in result && result.status === 401 && result.retriable) result = await attempt();
   if ("answer" in result) return result.answer;
   if (result.code === "UNAUTHENTICATED" && !result.retriable) {
     dispatchEvent(new CustomEvent("unauthenticated", { detail: errorOf(result) }));

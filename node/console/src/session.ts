@@ -1,7 +1,7 @@
 // The user's login, which stays in this tab: a password, a token, or the tokens of an OpenID
 // Connect issuer. Those come by the code flow with PKCE (RFC 7636), and are renewed here.
 
-import { errorOf } from "client/errors";
+import { AccessError } from "client/errors";
 import { msLeft, problemOf, requestToken } from "client/login";
 import type { ClientOptions } from "client/transport";
 
@@ -67,7 +67,7 @@ export function logOut() {
 
 export async function beginSignIn(issuer: Issuer) {
   const { endpoints } = issuer;
-  if (!endpoints) throw new Error(`The node can't reach ${issuer.url}; see the cluster's health.`);
+  if (!endpoints) throw new Error(`The node has no answer of ${issuer.url}; see its health.`);
   const random = () => base64url(crypto.getRandomValues(new Uint8Array(32)));
   const [state, verifier] = [random(), random()];
   const digest = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(verifier));
@@ -116,14 +116,19 @@ function accessToken(issuer: KnownIssuer) {
     isFirst = false;
     if (tokens && isUsable && msLeft(tokens.access_token) > 0) return tokens.access_token;
     const { refresh_token } = tokens ?? {};
-    if (!refresh_token) {
-      throw errorOf({ ...problemOf("the sign-in has ended"), status: 401, retriable: false });
-    }
-    const renewed = { ...tokens, ...(await grant(issuer, "refresh_token", { refresh_token })) };
+    if (!refresh_token) throw ended();
+    const granted = await grant(issuer, "refresh_token", { refresh_token }).catch((error) => {
+      throw error instanceof AccessError ? ended() : error;
+    });
+    const renewed = { ...tokens, ...granted };
     // The user may have logged out meanwhile.
     if (stored("login")) store("login", { issuer, tokens: renewed });
     return renewed.access_token;
   };
+}
+
+function ended() {
+  return new AccessError({ ...problemOf(""), detail: "the sign-in has ended", retriable: false });
 }
 
 async function grant(issuer: KnownIssuer, grant_type: string, form: Record<string, string>) {

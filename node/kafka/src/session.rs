@@ -153,7 +153,8 @@ impl Session {
                 Mechanism::ALL.map(|mechanism| (mechanism.name(), SaslMechanism::Scram(mechanism))),
             );
         }
-        if self.connection.is_encrypted && has(LoginMethod::Password) {
+        // An issuer's token can be sent as a password.
+        if self.connection.is_encrypted && (has(LoginMethod::Password) || has(LoginMethod::Oidc)) {
             mechanisms.push(("PLAIN", SaslMechanism::Plain));
         }
         if self.connection.is_encrypted && (has(LoginMethod::Token) || has(LoginMethod::Oidc)) {
@@ -173,7 +174,14 @@ impl Session {
                 self.is_unframed_sasl = request.version == 0;
                 0
             }
-            (State::New, None) => ResponseError::UnsupportedSaslMechanism.code(),
+            (State::New, None) => {
+                let logins = self.connection.logins;
+                if !logins.is_default() {
+                    let why = format!("a SASL mechanism that a listener for {logins} lacks");
+                    self.ctx.record_rejected_connection(&self.connection, &why);
+                }
+                ResponseError::UnsupportedSaslMechanism.code()
+            }
             _ => ResponseError::IllegalSaslState.code(),
         };
         let names = mechanisms.into_iter().map(|(name, _)| name.into()).collect();

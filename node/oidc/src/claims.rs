@@ -48,7 +48,8 @@ impl Token<'_> {
 
     /// Returns the token's end.
     fn check_times(&self, now_ms: u64, leeway_ms: u64) -> Result<u64, TokenError> {
-        let ends_ms = self.time_ms("exp").ok_or_else(|| refused("it has no time of expiry"))?;
+        let ends_ms =
+            self.time_ms("exp").ok_or_else(|| refused("it has no time of expiry as a number"))?;
         if now_ms >= ends_ms.saturating_add(leeway_ms) {
             return Err(refused(format!("it expired {} s ago", (now_ms - ends_ms) / 1_000)));
         }

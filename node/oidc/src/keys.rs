@@ -14,6 +14,8 @@ use node_runtime::limits;
 const ALGORITHMS: [&str; 10] =
     ["RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA", "Ed25519"];
 
+const RSA_BYTES_MIN: usize = 256;
+
 /// The signing keys of one issuer.
 #[derive(Default)]
 pub(crate) struct KeySet(Vec<Key>);
@@ -22,6 +24,7 @@ pub(crate) struct KeySet(Vec<Key>);
 pub(crate) enum Mismatch {
     UnknownKey,
     OtherAlgorithm,
+    ShortKey,
     WrongSignature,
 }
 
@@ -65,6 +68,7 @@ impl KeySet {
         for key in self.0.iter().filter(|key| kid.is_none() || key.kid == *kid) {
             match key.verifies(token) {
                 Some(true) => return Ok(()),
+                Some(false) if key.is_short() => mismatch = Mismatch::ShortKey,
                 Some(false) => mismatch = Mismatch::WrongSignature,
                 None if matches!(mismatch, Mismatch::UnknownKey) => {
                     mismatch = Mismatch::OtherAlgorithm;
@@ -77,6 +81,10 @@ impl KeySet {
 }
 
 impl Key {
+    fn is_short(&self) -> bool {
+        self.n.as_deref().and_then(decode).is_some_and(|modulus| modulus.len() < RSA_BYTES_MIN)
+    }
+
     /// Returns `None` if the token's algorithm is not one of this key.
     fn verifies(&self, token: &Token<'_>) -> Option<bool> {
         let algorithm = token.header.alg.as_str();
@@ -123,6 +131,7 @@ impl Mismatch {
             Self::OtherAlgorithm => {
                 format!("it is signed by {}, which is no algorithm of its key", token.header.alg)
             }
+            Self::ShortKey => format!("its key has fewer than {} bits", RSA_BYTES_MIN * 8),
             Self::WrongSignature => "its signature is wrong".to_owned(),
         })
     }

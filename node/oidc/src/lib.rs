@@ -59,7 +59,10 @@ impl Issuers {
     pub fn of(&self, token: &Token<'_>) -> Result<&Issuer, TokenError> {
         let url = token.issuer().ok_or_else(|| refused("it names no issuer"))?;
         self.0.iter().find(|issuer| issuer.config().url == url).ok_or_else(|| {
-            refused(format!("its issuer {} is not in this node's oidc-issuers", quoted(url)))
+            let is_near =
+                |it: &Issuer| it.config().url.trim_end_matches('/') == url.trim_end_matches('/');
+            let hint = if self.0.iter().any(is_near) { "; a final / differs" } else { "" };
+            refused(format!("its issuer {} is not in this node's oidc-issuers{hint}", quoted(url)))
         })
     }
 

@@ -113,7 +113,8 @@ fn pair(seed: u8) -> Ed25519KeyPair {
 }
 
 fn key(kid: &str, seed: u8) -> Value {
-    json!({ "kty": "OKP", "crv": "Ed25519", "kid": kid, "x": BASE64.encode(pair(seed).public_key()) })
+    let x = BASE64.encode(pair(seed).public_key());
+    json!({ "kty": "OKP", "crv": "Ed25519", "kid": kid, "x": x })
 }
 
 /// A valid token of `ann`, but for the claims in `changes`.
@@ -158,7 +159,7 @@ async fn a_wrong_claim_is_refused_with_its_reason() {
         (json!({ "nbf": NOW + 31 }), "valid only in 31 s"),
         (json!({ "aud": ["account", "quipu2"] }), "its audience is \"account quipu2\""),
         (json!({ "aud": null }), "its audience is \"\""),
-        (json!({ "iss": format!("{URL}/") }), "is not in this node's oidc-issuers"),
+        (json!({ "iss": format!("{URL}/") }), "oidc-issuers; a final / differs"),
         (json!({ "sub": "" }), "no claim sub"),
         (json!({ "sub": "*" }), "has a *"),
         (json!({ "sub": "a\nb" }), "control character"),
@@ -192,8 +193,10 @@ async fn the_key_decides_the_algorithm() {
     let [x, y] = [1..33, 33..65].map(|part| BASE64.encode(&curve.public_key().as_ref()[part]));
     let mut for_encryption = key("e", 1);
     for_encryption["use"] = "enc".into();
+    let short = json!({ "kty": "RSA", "kid": "r", "n": BASE64.encode([255; 128]), "e": "AQAB" });
     let ec = json!({ "kty": "EC", "crv": "P-256", "kid": "c", "x": x, "y": y });
-    let node = Node::start(json!([key("a", 1), ec, for_encryption, { "kty": "new" }, 7]), |_| {});
+    let node =
+        Node::start(json!([key("a", 1), ec, short, for_encryption, { "kty": "new" }, 7]), |_| {});
     let signed = |header| {
         encoded(&header, &json!({}), |text| curve.sign(&random, text).unwrap().as_ref().into())
     };
@@ -205,6 +208,7 @@ async fn the_key_decides_the_algorithm() {
         (signed(json!({ "alg": "HS256", "kid": "c" })), "signed by \"HS256\""),
         (signed(json!({ "alg": "ES256", "kid": "a" })), "no algorithm of its key"),
         (signed(json!({ "alg": "ES256", "crit": ["b64"] })), "critical extensions"),
+        (signed(json!({ "alg": "RS256", "kid": "r" })), "fewer than 2048 bits"),
         (token("a", 2, &json!({})), "its signature is wrong"),
         (token("e", 1, &json!({})), "its issuer has no key \"e\""),
     ] {

@@ -195,7 +195,7 @@ pub struct ConnectionInfo {
     pub address: Option<IpAddr>,
     pub is_encrypted: bool,
     pub certified: Option<Certified>,
-    /// The subject of the peer's trusted certificate, if it names neither a node nor a user.
+    /// The subject of the peer's trusted certificate, if that does not log in.
     pub unnamed: Option<String>,
     /// What the connection's listener accepts.
     pub logins: Logins,

@@ -105,6 +105,8 @@ async fn a_token_has_the_permissions_of_its_groups_on_every_protocol() {
     let topics = kafka.call(4, &MetadataRequest::default().with_topics(None)).await.unwrap().topics;
     assert_eq!(topics.len(), 1);
 
+    let add_rules = vec![Rule { deny: true, ..rules("acm:ann", "all cluster").remove(0) }];
+    owner.access().change(Changes { add_rules, ..Changes::default() }).await.unwrap_err();
     let denial = Rule { deny: true, ..rules("acme:*", "write topic:orders").remove(0) };
     let add_rules = [vec![denial], rules("other:bob", "read topic:orders")].concat();
     owner.access().change(Changes { add_rules, ..Changes::default() }).await.unwrap();
@@ -174,7 +176,8 @@ async fn each_listener_takes_only_its_own_logins() {
     for (login, reason) in [
         (cluster.tls().password("ann", PASSWORD), "no login by password, only by token"),
         (cluster.tls().token(issued.clone()), "no login by oidc"),
-        (cluster.authority.login_of("ann"), "this listener needs a login by token"),
+        (cluster.tls().token("opaque"), "nor a JSON Web Token"),
+        (cluster.authority.login_of("ann"), "CN=ann does not log in on this listener"),
     ] {
         let config = ClientConfig::new(cluster.addresses());
         let refused = Client::connect_with(config, login).await.unwrap_err();
@@ -199,13 +202,14 @@ async fn each_listener_takes_only_its_own_logins() {
 
     let handshake = SaslHandshakeRequest::default().with_mechanism("PLAIN".into());
     let offered = cluster.kafka(None).await.call(1, &handshake).await.unwrap().mechanisms;
-    assert_eq!(Vec::from_iter(offered.iter().map(|it| it.as_str())), ["OAUTHBEARER"]);
+    assert_eq!(Vec::from_iter(offered.iter().map(|it| it.as_str())), ["PLAIN", "OAUTHBEARER"]);
     let visible_count = async || {
         let socket = TcpStream::connect(&cluster.nodes[0].kafka).await.unwrap();
         let all = MetadataRequest::default().with_topics(None);
         Some(Connection::new(socket, "test").call(4, &all).await.ok()?.topics.len())
     };
     assert_eq!(visible_count().await, None);
+    assert!(cluster.log().contains("there is no user ANONYMOUS"));
     add_user(&owner, "ANONYMOUS", Vec::new()).await;
     assert_eq!(until("a plain client is served", visible_count).await, 0);
     add_user(&owner, "ANONYMOUS", rules("ANONYMOUS", "read topic:orders")).await;

@@ -146,11 +146,11 @@ impl Acceptor {
         }
         connection.is_encrypted = is_encrypted;
         if let Some(certificate) = certificate {
-            connection.certified = self.owner_of(keyring, &certificate);
+            connection.certified = self.owner_of(keyring, &certificate).filter(|owner| {
+                logins.has(LoginMethod::Certificate)
+                    || is_for_nodes && matches!(owner, Certified::Node(_))
+            });
             connection.unnamed = connection.certified.is_none().then(|| certificate.to_string());
-        }
-        if !(logins.has(LoginMethod::Certificate) || is_for_nodes && connection.is_of_node()) {
-            (connection.certified, connection.unnamed) = (None, None);
         }
         if logins.has(LoginMethod::Anonymous) {
             connection.logged_in.cancel();

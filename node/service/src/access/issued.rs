@@ -80,11 +80,13 @@ impl RequestContext {
                 throttle.record_attempt(host, claimed, true);
                 Ok(self.complete_login(who, "oidc"))
             }
-            Err(error @ TokenError::Unavailable(_)) => Err(ApiError::overloaded(error.to_string())),
             Err(error) => {
-                throttle.record_attempt(host, claimed, false);
                 let claimed = &claimed[..claimed.floor_char_boundary(ACCESS_NAME_BYTES_MAX)];
                 self.record_limited("login", &format!("oidc of {claimed}: {error}"), "failed");
+                if matches!(error, TokenError::Unavailable(_)) {
+                    return Err(ApiError::overloaded(error.to_string()));
+                }
+                throttle.record_attempt(host, claimed, false);
                 Err(unauthenticated(error.to_string()))
             }
         }

@@ -95,8 +95,13 @@ impl RequestContext {
         match sent {
             None => self.attempt("", "malformed", async |_| None).await,
             Some(Credentials::Token(text)) => {
-                self.check_method(LoginMethod::Token)?;
                 let token = Token::of(&text);
+                if token.is_none() && !self.issuers.all().is_empty() {
+                    self.record_limited("login", "a malformed token", "failed");
+                    let why = "the token is neither one of this cluster nor a JSON Web Token";
+                    return Err(unauthenticated(why));
+                }
+                self.check_method(LoginMethod::Token)?;
                 let proved = async |access: &Access| {
                     let token = token?;
                     let record = access.tokens.get(&token.id)?;
@@ -228,22 +233,25 @@ impl RequestContext {
         Err(failed())
     }
 
-    /// Audits a missing login. If the caller's certificate maps to no user, adds that to the error.
+    /// Audits a missing login. If the caller's certificate is of no use, adds why to the error.
     fn without_login(&self, error: ApiError) -> ApiError {
         let ConnectionInfo { unnamed, logins, .. } = &self.caller.connection;
-        let Some(subject) = unnamed else {
-            self.record_limited("refusal", "no login", "denied");
-            if logins.needs_tls() {
-                return unauthenticated(format!("this listener needs a login by {logins}"));
-            }
-            return error;
-        };
-        let why = format!(
-            "the certificate of {subject} names no user: tls-user-subject must match one part of \
-             its subject, or an alternative name"
-        );
-        self.record_limited("refusal", &why, "denied");
-        ApiError { message: format!("{}; {why}", error.message), ..error }
+        let of_certificate = unnamed.as_ref().map(|subject| {
+            let why = if logins.has(LoginMethod::Certificate) {
+                "names no user: tls-user-subject must match one part of its subject, or an \
+                 alternative name"
+            } else {
+                "does not log in on this listener"
+            };
+            format!("the certificate of {subject} {why}")
+        });
+        let of_listener =
+            logins.needs_tls().then(|| format!("this listener needs a login by {logins}"));
+        let mut message = of_listener.unwrap_or(error.message);
+        message.extend(of_certificate.iter().map(|why| format!("; {why}")));
+        let what = if logins.is_default() { of_certificate.as_deref() } else { Some(&*message) };
+        self.record_limited("refusal", what.unwrap_or("no login"), "denied");
+        ApiError { message, ..error }
     }
 
     pub(super) fn complete_login(&self, who: Principal, how: &str) -> Arc<RequestContext> {

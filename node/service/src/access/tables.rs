@@ -41,6 +41,7 @@ pub async fn change(
         AccessChanges { pepper: SecretBytes(random_bytes().to_vec().into()), changes: request? };
     command.check().map_err(ApiError::invalid)?;
     check_subjects(ctx, &command.changes).await?;
+    command.changes.iter().try_for_each(|change| check_issuer(ctx, change))?;
     let what = Vec::from_iter(command.changes.iter().map(ToString::to_string)).join("; ");
     let changed = async {
         let command = MetadataCommand::ChangeAccess(command);
@@ -162,6 +163,17 @@ async fn check_subjects(ctx: &RequestContext, changes: &[AccessChange]) -> Resul
              DN:(.+) and add the whole subject as a user first"
         ))),
     }
+}
+
+/// Rejects a denial for an issuer that the node lacks: a typo would leave its user's access open.
+fn check_issuer(ctx: &RequestContext, change: &AccessChange) -> Result<(), ApiError> {
+    if let AccessChange::AddRule(Rule { user, allows: false, .. }) = change
+        && let Some(issuer) = IssuedName::parse(user).map(IssuedName::issuer)
+        && ctx.issuers.named(issuer).is_none()
+    {
+        return Err(ApiError::invalid(format!("this node's oidc-issuers has no issuer {issuer}")));
+    }
+    Ok(())
 }
 
 /// Returns up-to-date metadata. The caller's permission must have been checked already.
