@@ -72,8 +72,32 @@ def test_a_topic_is_created_changed_and_given_partitions(cluster, page):
         assert cluster.call("GET", "topics/made-here")["settings"][name] == stored
     link(page, "Partitions")
     page.get_by_label("Partitions in all").fill("4")
-    enter(page, "to confirm", "made-here")
+    enter(page.locator("section", has_text="Add partitions"), "to confirm", "made-here")
     expect(page.locator("tbody tr")).to_have_count(4)
+
+    cluster.quipu("append", "made-here", "--partition", 2, input="a\nb\nc\n")
+    trim = page.get_by_label("Delete old events")
+    trim.get_by_label("Of partition").fill("2")
+    trim.get_by_label("Before offset").fill("2")
+    enter(trim, "to confirm", "made-here")
+    expect(trim).to_contain_text("begins at offset 2")
+    assert cluster.quipu("read", "made-here", "--format", "%s") == "c"
+    review(page, "partitions")
+
+
+def test_one_partition_of_a_group_is_reset(cluster, page):
+    topic = cluster.topic(2, keys=None)
+    for partition in range(2):
+        cluster.quipu("append", topic, "--partition", partition, input="a\nb\n")
+    cluster.quipu("consume", topic, "--group", topic, "--idle-exit", "3s")
+    page.goto(f"{cluster.urls[0]}/#/group?group={topic}")
+    seek = page.get_by_label("Seek")
+    seek.get_by_label("Partitions").fill("1")
+    enter(seek, "Position", "earliest")
+    enter(seek, "to confirm", topic)
+    expect(seek).to_contain_text("were moved")
+    offsets = cluster.call("GET", f"groups/{topic}/offsets")["offsets"]
+    assert [it["offset"] for it in offsets] == [2, 0]
 
 
 def test_events_of_several_topics_are_found_by_time_copied_and_exported(cluster, page):

@@ -323,6 +323,7 @@ def test_a_person_sees_only_the_topics_of_his_group_until_he_logs_out(cluster, p
     [
         tasks.test_a_topic_is_created_changed_and_given_partitions,
         tasks.test_events_of_several_topics_are_found_by_time_copied_and_exported,
+        tasks.test_one_partition_of_a_group_is_reset,
         tasks.test_an_erased_key_shows_only_its_later_events,
         tasks.test_long_names_long_errors_and_a_deep_trace_stay_in_sight,
         tasks.test_a_rule_shows_its_definition_deadlines_and_circuit,

@@ -48,6 +48,12 @@ class Postgres:
         return f"postgresql://ann@/{name}?host={self.folder}"
 
 
+def open_files(process):
+    """`ls` goes on if a file is closed meanwhile."""
+    command = ["ls", "-l", f"/proc/{process.pid}/fd"]
+    return subprocess.run(command, capture_output=True, text=True).stdout
+
+
 class Model:
     """A read model, and the processes of one client that project into it."""
 
@@ -188,12 +194,14 @@ def test_two_copies_apply_each_event_once_whatever_is_killed(cluster, postgres, 
             with model.running():
                 model.wait(client.token)
                 advances()
-        with model.running():
+        with model.running() as copy:
             is_postgres = not model.database.endswith(".db")
+            # A copy outlasts an outage only once it has reached the cluster and its database.
             if is_postgres:
-                # A copy outlasts an outage only once it has reached the cluster and its database.
                 sql = "SELECT pid FROM pg_stat_activity WHERE query ~ 'quipu_projections|^COMMIT'"
                 until(lambda: len(model.query(f"{sql} AND pid <> pg_backend_pid()")) == 2)
+            else:
+                until(lambda: model.database in open_files(copy))
             with cluster.killed(0):
                 advances()
             if is_postgres:

@@ -24,6 +24,7 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("create_topic", r#"{"name":"t"}"#, "create topic:t"),
     ("alter_topic", r#"{"settings":{"retention.ms":"7d"}}"#, "alter-configs topic:t"),
     ("add_partitions", r#"{"count":2}"#, "alter topic:t"),
+    ("trim", r#"{"partition":0,"before":0}"#, "delete topic:t"),
     ("erase", r#"{"key":"k"}"#, "delete topic:t"),
     ("verify", "", "cluster-action cluster"),
     ("delete_topic", "", "delete topic:t"),

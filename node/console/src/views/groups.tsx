@@ -248,9 +248,10 @@ function Seek({ name, path, topic }: { name: string; path: string; topic?: strin
       <div onInput={() => plan(undefined)}>
         <Form
           button="Preview"
-          submit={({ topic, to, at }) => seek({ topic, to: positionOf(to, at) }, true)}
+          submit={({ to, at, ...rest }) => seek({ ...rest, to: positionOf(to, at) }, true)}
         >
           <Field label="Topic" name="topic" value={topic} />
+          <Field label="Partitions" name="partitions" hint="all, or 0-3,7" />
           <Field label="Position" name="to" hint="earliest, latest, -5, @-1h" />
           <Field label="Or a time of events" name="at" type="datetime-local" />
         </Form>

@@ -93,6 +93,12 @@ function Partitions({ topic, path, params, reload }: TabProps) {
     [reload, list.reload].forEach((again) => again());
     return `The topic has ${count} partitions.`;
   };
+  const trim = async ({ partition, before }: Params) => {
+    const body = JSON.stringify({ partition: Number(partition), before: Number(before) });
+    const { start_offset } = await send<{ start_offset: number }>("POST", `${path}/trim`, { body });
+    list.reload();
+    return `Partition ${partition} begins at offset ${start_offset}.`;
+  };
   return (
     <>
       <section>
@@ -117,6 +123,14 @@ function Partitions({ topic, path, params, reload }: TabProps) {
             </Form>
           </>
         )}
+      </section>
+      <section aria-label="Delete old events">
+        <h2>Delete old events</h2>
+        <p>Groups that have not read them yet will miss them.</p>
+        <Form button="Delete" submit={trim} confirm={topic.name}>
+          <Field label="Of partition" name="partition" type="number" required />
+          <Field label="Before offset" name="before" type="number" required />
+        </Form>
       </section>
     </>
   );

@@ -58,6 +58,7 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(topics::list_topics, topics::create_topic))
         .routes(routes!(topics::describe_topic, topics::alter_topic, topics::delete_topic))
         .routes(routes!(topics::list_partitions, topics::add_partitions))
+        .routes(routes!(topics::trim))
         .routes(routes!(cluster::health))
         .routes(routes!(cluster::metrics))
         .routes(routes!(cluster::list_nodes))

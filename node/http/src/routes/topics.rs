@@ -67,6 +67,19 @@ pub(super) struct PartitionCount {
     count: u32,
 }
 
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Trim {
+    partition: u32,
+    /// The first offset that stays. With the end offset, none does.
+    before: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+pub(super) struct Trimmed {
+    start_offset: u64,
+}
+
 #[derive(Serialize, ToSchema)]
 struct Ancestor {
     id: String,
@@ -213,6 +226,19 @@ pub(super) async fn add_partitions(
     Json(PartitionCount { count }): Json<PartitionCount>,
 ) -> Reply<Json<Topic>> {
     Ok(described(session.client.admin().add_partitions(&path.topic, count).boxed().await?, None))
+}
+
+/// Delete the first records of a partition, as Kafka's DeleteRecords does.
+#[utoipa::path(post, path = "/v1/topics/{topic}/trim", tag = "topics",
+    params(TopicPath), request_body = Trim, responses((status = 200, body = Trimmed)))]
+pub(super) async fn trim(
+    session: Caller,
+    Path(path): Path<TopicPath>,
+    Json(Trim { partition, before }): Json<Trim>,
+) -> Reply<Json<Trimmed>> {
+    let admin = session.client.admin();
+    let start_offset = admin.trim_partition(&path.topic, partition, Some(before)).boxed().await?;
+    Ok(Json(Trimmed { start_offset }))
 }
 
 /// List a topic's partitions, with their replicas, offsets and sizes.
