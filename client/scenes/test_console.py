@@ -30,7 +30,7 @@ def test_the_first_view_is_small_and_shows_a_killed_node(cluster, page):
         page.get_by_text("p99").wait_for()
         assert re.search(r"appended \d", page.get_by_text("appended").first.inner_text())
     with cluster.killed(0):
-        expect(page.get_by_role("alert").first).to_contain_text("UNREACHABLE")
+        expect(page.get_by_role("alert").first).to_contain_text("other nodes serve this console")
     expect(page.locator("h1")).to_have_text("The cluster is healthy")
 
 

@@ -49,7 +49,7 @@ def test_a_topic_is_created_changed_and_given_partitions(cluster, page):
     page.goto(f"{cluster.urls[0]}/#/topics")
     link(page, "Create a topic")
     page.get_by_label("Name", exact=True).fill("made here")
-    page.get_by_label("Keep events for").fill("7 d")
+    page.get_by_label("Keep events for").fill("7 days")
     enter(page, "Replicas", "3")
     expect(page.get_by_role("alert")).to_contain_text("INVALID")
     review(page, "create")
@@ -61,7 +61,8 @@ def test_a_topic_is_created_changed_and_given_partitions(cluster, page):
     press(row(page, "retention.ms"), "Change")
     enter(page, "New value", "7")
     expect(page.get_by_role("alert")).to_contain_text("Give 7 a unit")
-    page.on("dialog", lambda dialog: dialog.accept())
+    warnings = []
+    page.on("dialog", lambda dialog: (warnings.append(dialog.message), dialog.accept()))
     for name, shown, stored in [
         ("retention.bytes", "3 GiB", str(3 << 30)),
         ("retention.ms", "no limit", "-1"),
@@ -70,6 +71,7 @@ def test_a_topic_is_created_changed_and_given_partitions(cluster, page):
         enter(page, "New value", shown)
         expect(row(page, name).first).to_contain_text(shown)
         assert cluster.call("GET", "topics/made-here")["settings"][name] == stored
+    assert [it.split()[1] for it in warnings] == ["retention.bytes"], "only a shorter one deletes"
     link(page, "Partitions")
     page.get_by_label("Partitions in all").fill("4")
     enter(page.locator("section", has_text="Add partitions"), "to confirm", "made-here")
@@ -82,7 +84,9 @@ def test_a_topic_is_created_changed_and_given_partitions(cluster, page):
     enter(trim, "to confirm", "made-here")
     expect(trim).to_contain_text("begins at offset 2")
     assert cluster.quipu("read", "made-here", "--format", "%s") == "c"
-    review(page, "partitions")
+    with cluster.killed(2):
+        expect(page.locator("tbody tr").first).to_contain_text("3 down")
+        review(page, "partitions")
 
 
 def test_one_partition_of_a_group_is_reset(cluster, page):

@@ -66,8 +66,9 @@ export function Plot({ title, times, series, format }: PlotProps) {
 }
 
 function timeRange(_: uPlot, first: number | null, last: number | null): uPlot.Range.MinMax {
-  const end = last ?? Date.now() / 1000;
-  return [Math.min(first ?? end, end - SECONDS_MIN), end];
+  // Without data, uPlot may pass 0.
+  const end = last || Date.now() / 1000;
+  return [Math.min(first || end, end - SECONDS_MIN), end];
 }
 
 /** A uPlot that is as wide as its parent. */

@@ -26,7 +26,8 @@ export function parseSetting(name: string, text: string): string {
   if (Object.keys(units).length && /^\s*[1-9]\d*\s*$/.test(text)) {
     throw new Error(`Give ${text} a unit: ${Object.keys(units).join(", ")}.`);
   }
-  const size = new Map(Object.entries(units)).get(unit);
+  const short = /^(second|minute|hour|day)s?$/.test(unit) && (unit[0] === "m" ? "min" : unit[0]);
+  const size = new Map(Object.entries(units)).get(short || unit);
   return size ? String(Math.round(Number(number) * size)) : text;
 }
 

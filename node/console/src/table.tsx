@@ -116,6 +116,7 @@ export function Failure({ error }: { error?: Error }) {
   return error ? (
     <p class="notice critical" role="alert">
       {error.message}
+      {error.message.startsWith("UNREACHABLE") && ". The other nodes serve this console too."}
     </p>
   ) : null;
 }

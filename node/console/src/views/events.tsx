@@ -33,6 +33,8 @@ const PAGES_MAX = 5;
 /** The size of a page in which the browser looks for a text. */
 const SEARCHED_EVENTS = 500;
 const EXPORT = { events: 10_000, pages: 100 };
+/** Events are in the order of their appends, which the list shows if their own times differ. */
+const LATE_MS = 60_000;
 const ORDERS = { newest: "Newest first", oldest: "Oldest first" };
 
 const EVENT_COLUMNS: Columns<EventJson> = {
@@ -87,9 +89,11 @@ export function Events({ topic, params, columns }: EventsProps) {
     const saved = `Saved ${more ? "only the first " : ""}${count(events.length)} events.`;
     return [saved, ...warnings].join("\n");
   };
+  const hasLateEvents = page.data?.events.some(isLate);
   const shownColumns = columns ?? {
     ...(also && { Topic: (event: EventJson) => topicLink(event.topic) }),
     ...EVENT_COLUMNS,
+    ...(hasLateEvents && { Time: bothTimes }),
     Actions: (event: EventJson) => (
       <div class="actions">
         <CopyButton text={() => stringifyJson(event)} />
@@ -122,7 +126,7 @@ export function Events({ topic, params, columns }: EventsProps) {
             type="datetime-local"
             value={at && time(Number(at)).slice(0, 19)}
           />
-          <Field label="Or from a position" name="from" value={from} hint="0:17, -5, @-1h" />
+          <Field label="Or from a position" name="from" value={from} hint="0:17, -5, event@-1h" />
           <Field label="Partitions" name="partitions" value={partitions} hint="all" />
         </Form>
       </div>
@@ -159,6 +163,19 @@ export function Events({ topic, params, columns }: EventsProps) {
         )}
       </Loaded>
     </section>
+  );
+}
+
+function isLate({ time, appended_at }: EventJson): boolean {
+  return Math.abs(Date.parse(appended_at ?? "") - Date.parse(time ?? "")) > LATE_MS;
+}
+
+function bothTimes(event: EventJson) {
+  return (
+    <>
+      {time(event.time)}
+      <div class="dim">appended {time(event.appended_at).slice(0, 19)}</div>
+    </>
   );
 }
 

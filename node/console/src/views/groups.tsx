@@ -245,6 +245,10 @@ function Seek({ name, path, topic }: { name: string; path: string; topic?: strin
     <section aria-label="Seek">
       <h2>Seek</h2>
       <p>This resets the offsets. Stop the members first.</p>
+      <p class="dim">
+        <code>event@-1h</code> goes by the events' own times. <code>@-1h</code> and the lag go by
+        the time of their append.
+      </p>
       <div onInput={() => plan(undefined)}>
         <Form
           button="Preview"
@@ -252,7 +256,7 @@ function Seek({ name, path, topic }: { name: string; path: string; topic?: strin
         >
           <Field label="Topic" name="topic" value={topic} />
           <Field label="Partitions" name="partitions" hint="all, or 0-3,7" />
-          <Field label="Position" name="to" hint="earliest, latest, -5, @-1h" />
+          <Field label="Position" name="to" hint="earliest, latest, event@-1h" />
           <Field label="Or a time of events" name="at" type="datetime-local" />
         </Form>
       </div>

@@ -93,7 +93,7 @@ function Verdict({ healthy, findings, hasStoppages }: Health & { hasStoppages: b
   const [colour, verdict] = isCritical
     ? ["critical", "Parts of the cluster are unavailable"]
     : !healthy
-      ? ["warning", "The cluster needs attention"]
+      ? [hasStoppages ? "critical" : "warning", "The cluster needs attention"]
       : hasStoppages || others.length < findings.length
         ? ["critical", "The nodes are healthy, but applications have stopped"]
         : ["good", "The cluster is healthy"];

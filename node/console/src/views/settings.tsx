@@ -37,12 +37,16 @@ const FIXED = /^(checkpoint|ids)\b/;
 
 const DELETES = /^(retention|cleanup)\./;
 
+/** A retention as a number. Anything else is NaN, which is neither more nor less. */
+const limitOf = (value?: string) => (value === "-1" ? Infinity : Number(value || NaN));
+
 export function Settings({ topic, path, reload }: TabProps) {
   const [edited, edit] = useState<string>();
   const change = async (name: string, text = "") => {
     const settings = { [name]: parseSetting(name, text) };
     const question = `Set ${name} to ${text || "its default"}? That may delete events for good.`;
-    if (DELETES.test(name) && !confirm(question)) return;
+    const keepsMore = limitOf(settings[name]) >= limitOf(topic.settings[name]);
+    if (DELETES.test(name) && !keepsMore && !confirm(question)) return;
     await send("PATCH", path, { body: JSON.stringify({ settings }) });
     edit(undefined);
     reload();

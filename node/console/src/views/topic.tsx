@@ -11,6 +11,7 @@ import { type Columns, Loaded, PAGE_ROWS, Pager, Table } from "../table";
 import { Events } from "./events";
 import { GroupTable } from "./groups";
 import { Keys } from "./keys";
+import type { Node } from "./overview";
 import { Settings } from "./settings";
 import { useTopics } from "./topics";
 
@@ -39,16 +40,22 @@ export interface TabProps {
 
 const TABS = { Events, Keys, Partitions, Consumers, Settings, Append };
 
-const PARTITION_COLUMNS: Columns<Partition> = {
+const partitionColumns = (nodes: Node[]): Columns<Partition> => ({
   Partition: ({ partition }) => (
     <a href={changed({ tab: null, first: null, partitions: partition })}>{partition}</a>
   ),
   Leader: ({ leader }) => leader ?? <b class="critical">none</b>,
-  Replicas: (partition) => partition.replicas.join(", "),
+  Replicas: ({ replicas }) =>
+    replicas.map((id, at) => (
+      <>
+        {at > 0 && ", "}
+        {nodes.some((it) => it.id === id && !it.alive) ? <b class="critical">{id} down</b> : id}
+      </>
+    )),
   "First offset#": (partition) => count(partition.start_offset),
   "End offset#": (partition) => count(partition.end_offset),
   "Size#": (partition) => bytes(partition.bytes),
-};
+});
 
 export function Topic({ params }: { params: Params }) {
   const [path] = resource(params.topic ?? "");
@@ -61,8 +68,8 @@ export function Topic({ params }: { params: Params }) {
       <div class="title">
         <h1>{params.topic}</h1>
         {usage && (
-          <span class="dim">
-            {count(usage.records)} records · {bytes(usage.bytes)}
+          <span class="dim" title="The count includes erased and compacted records.">
+            up to {count(usage.records)} records · {bytes(usage.bytes)}
             {usage.rate !== null && ` · ${compact(usage.rate)} a second`}
           </span>
         )}
@@ -88,6 +95,7 @@ function Partitions({ topic, path, params, reload }: TabProps) {
     { from: first, limit: PAGE_ROWS },
     3_000,
   );
+  const nodes = useGet<{ nodes: Node[] }>("/v1/nodes", {}, 3_000).data?.nodes ?? [];
   const add = async ({ count }: Params) => {
     await send("POST", `${path}/partitions`, { body: JSON.stringify({ count: Number(count) }) });
     [reload, list.reload].forEach((again) => again());
@@ -103,7 +111,7 @@ function Partitions({ topic, path, params, reload }: TabProps) {
     <>
       <section>
         <Loaded of={list}>
-          {(list) => <Table rows={list.partitions} columns={PARTITION_COLUMNS} />}
+          {(list) => <Table rows={list.partitions} columns={partitionColumns(nodes)} />}
         </Loaded>
         <Pager
           first={first}
