@@ -109,6 +109,7 @@ pub fn run(options: &RunOptions) -> io::Result<Report> {
     }
     if plan.guests > 0 {
         faults.count("calls of users", simulation.guests.served.get());
+        faults.count("calls by an issuer's token", simulation.guests.served_by_issuer.get());
         faults.count("calls of revoked users", simulation.guests.kept_out.get());
     }
     if let Some(healed) = simulation.healed {

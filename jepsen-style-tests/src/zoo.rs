@@ -86,7 +86,8 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("events_are_found", &["id-twice", "event-invented", "event-left-out"]),
     ("transactions_are_atomic", &["torn-transaction", "aborted-read", "not-copied-once"]),
     ("transfers_are_serializable", &["not-serializable"]),
-    ("revoked_are_out", &["revoked-served"]),
+    ("revoked_are_out", &["revoked-served", "forged-served"]),
+    ("valid_tokens_log_in", &["valid-token-refused"]),
     ("replicas_agree", &["replicas-differ", "batches-differ"]),
     ("checkpoints_rebuild_replicas", &["checkpoint-differs"]),
     ("removals_have_reasons", &["survivor-changed", "removed-wrongly", "returned", "not-erased"]),
@@ -214,6 +215,7 @@ planted_bugs! {
     MergeKeepsPlaces: "found", ["events_are_found"], Events("none"), true;
     IdsNotStored: "once", ["events_are_found"], Events("power-cut-all"), true;
     AccessUnconfirmed: "revoked", ["revoked_are_out"], Access("isolate-leader,partition"), false;
+    KeysFetchedBefore: "rotated", ["valid_tokens_log_in"], Access("none"), false;
     EmptyDiskFounds: "consensus", ["raft_safety"], Seeds("empty-directory"), true;
     ReplacedAtOnce: "recovers", ["serves_after_healing"], Seeds("empty-directory"), true;
     ReadJoinsRound: "linearizable", ["linearizable_reads"], Seeds("slow-link"), true;

@@ -8,7 +8,7 @@ use node::env::Clock;
 use parking_lot::{Mutex, MutexGuard};
 
 /// The start of every simulation, in November 2026.
-const EPOCH: Duration = Duration::from_secs(1_795_000_000);
+pub(super) const EPOCH: Duration = Duration::from_secs(1_795_000_000);
 
 /// The time at which simulations begin.
 pub(super) fn epoch() -> SystemTime {

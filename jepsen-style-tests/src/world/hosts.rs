@@ -92,7 +92,8 @@ impl NodeHost {
             clock: Arc::new(clock.clone()),
             disk: disk.for_node(Duration::from_millis(plan.sync_ms)),
         };
-        let security = SecurityConfig { mode, is_simulated: true, ..SecurityConfig::default() };
+        let issuers = Vec::from_iter((mode != Security::Off).then(super::issuer::config));
+        let security = SecurityConfig { mode, issuers, is_simulated: true, ..Default::default() };
         let config = NodeConfig {
             release,
             table_logs,
@@ -412,6 +413,8 @@ pub(super) fn config(label: u64, name: &str) -> NodeConfig {
     };
     let config = NodeConfig {
         node_id: label,
+        // No folder, so a node keeps no keys of an issuer on the real disk.
+        data_dir: "/dev/null".into(),
         listen,
         advertise,
         join,

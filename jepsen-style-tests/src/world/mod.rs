@@ -9,6 +9,7 @@
 mod clock;
 mod disk;
 mod hosts;
+pub mod issuer;
 mod links;
 pub mod load;
 mod net;

@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use turmoil::net::{TcpListener, TcpStream};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::SimulatedStore;
+use super::{SimulatedStore, issuer};
 use crate::trace::Trace;
 
 /// Longest wait for a connection; callers have shorter ones of their own.
@@ -66,6 +66,9 @@ impl Network for SimulatedNetwork {
     }
 
     fn connect(&self, address: String) -> BoxFuture<'static, io::Result<Socket>> {
+        if address == issuer::ADDRESS {
+            return Box::pin(async { issuer::connect() });
+        }
         let trace = self.trace.clone();
         Box::pin(async move { Ok(Socket::new(connect(address, &trace).await?)) })
     }

@@ -133,6 +133,8 @@ bugs! {
         "a replica that starts again, or from a checkpoint, knows no event id from before";
     AccessUnconfirmed: "access-unconfirmed",
         "a node that is cut off goes on serving the users that it knows";
+    KeysFetchedBefore: "keys-fetched-before",
+        "a token of an unknown key is refused by an issuer's keys that were fetched before it came";
     EmptyDiskFounds: "empty-disk-founds",
         "a repeated `cluster init` gives a node on an empty directory the replica id of a founder";
     ReplacedAtOnce: "replaced-at-once",

@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use node_core::zoo::{self, Bug};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -132,6 +133,7 @@ impl Issuer {
     async fn next_fetch(&self) -> Result<(), String> {
         let mut fetches = self.fetches.subscribe();
         let begun_count = fetches.borrow().begun_count;
+        let begun_count = begun_count.saturating_sub(zoo::is(Bug::KeysFetchedBefore).into());
         self.wanted.notify_one();
         let ended = fetches.wait_for(|fetches| fetches.ended_count > begun_count);
         match timeout(limits::ISSUER_AWAITED_FOR, ended).await {
