@@ -1,5 +1,6 @@
 //! Connection options: TLS, credentials and client id, and how they are applied to a connection.
 
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -27,6 +28,10 @@ pub struct ConnectOptions {
     pub(crate) breaker: CircuitBreaker,
     pub(crate) order_clock: Option<Arc<dyn quipu_proto::token::Clock>>,
 }
+
+// The `dyn` in its fields would take these traits away. A panic leaves a clock or a token valid.
+impl UnwindSafe for ConnectOptions {}
+impl RefUnwindSafe for ConnectOptions {}
 
 /// The gRPC metadata that is added to each call: credentials and client id.
 #[derive(Debug, Clone)]

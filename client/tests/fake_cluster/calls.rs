@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quipu_client::{
-    AppendError, AppendOptions, AppendRecord, Client, ClientConfig, Code, ConnectError, ErrorCode,
-    FetchOptions, Outcome, Position, ReadError, ReadLevel,
+    AppendError, AppendOptions, AppendRecord, Client, ClientConfig, Code, ConnectError,
+    ConnectOptions, ErrorCode, FetchOptions, Outcome, Position, ReadError, ReadLevel,
 };
 use tokio::time::Instant;
 
@@ -18,6 +18,13 @@ fn one(value: &str) -> Vec<AppendRecord> {
 
 fn expecting(end_offset: u64) -> AppendOptions {
     AppendOptions { expect_end_offset: Some(end_offset), ..AppendOptions::default() }
+}
+
+#[test]
+fn options_can_be_used_inside_catch_unwind() {
+    let (lent, given) = (ConnectOptions::default(), ConnectOptions::default());
+    let copies = std::panic::catch_unwind(|| [lent.clone(), given]).expect("nothing panics");
+    assert_eq!(format!("{:?}", copies[0]), format!("{lent:?}"));
 }
 
 #[tokio::test(start_paused = true)]
