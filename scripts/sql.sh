@@ -33,6 +33,7 @@ if [ "${1:-}" = --bench ]; then
 else
   need default-jdk-headless javac -version
   need libpostgresql-jdbc-java test -e /usr/share/java/postgresql.jar
+  need maven mvn --version
   need curl curl --version
   need chromium chromium --version
   [ -n "$is_built" ] || cargo build --locked

@@ -402,6 +402,10 @@ impl<'a> Connection<'a> {
 
     async fn fail(&mut self, error: &SqlError) -> Result<()> {
         tracing::debug!(%error, "a statement has failed");
+        // A pool would keep a session whose login has ended, and each read of it would fail.
+        if error.state == SqlState::INVALID_LOGIN {
+            return Err(error.clone());
+        }
         self.session.transaction.iter_mut().for_each(|it| it.has_failed = true);
         self.session.warning.take();
         Ok(self.socket.send(Backend::ErrorResponse(error.info("ERROR").into())).await?)
