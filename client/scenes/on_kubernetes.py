@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import re
 import subprocess
 import time
 from collections import Counter
@@ -228,8 +229,18 @@ def test_a_secure_release_has_outside_listeners_runners_and_sql(tmp_path):
         values["sql"] = {"replicas": 1, "tlsSecret": "sql"}
     else:
         print("SQL in the chart: skipped, quipu-sql is not built")
+    # The manual's file, but with this API server's address, because it has no Service.
+    issuers = re.search(r"\[k8s\]\n[^`]+", (ROOT / "docs/operating/openid.md").read_text())[0]
+    issuer = json.loads(kubectl("get", "--raw", "/.well-known/openid-configuration"))["issuer"]
+    values["oidcIssuers"] = re.sub(r"https://[\w.]+", issuer, issuers)
     (tmp_path / "values").write_text(json.dumps(values))
     helm("upgrade", *release, *WAIT, "--wait-for-jobs")
+
+    account = kubectl("create", "token", "default", "--audience=quipu").strip()
+    http = urllib3.PoolManager(ca_certs=f"{tmp_path}/authority.pem")
+    api = "https://safe-0.safe.default.svc:9600/v1"
+    own = http.request("GET", f"{api}/login", headers={"Authorization": f"Bearer {account}"}).json()
+    assert own.get("groups") == ["group:k8s:default"], own
 
     load = Load(f"safe-0.{outside}:9093")
     load.config |= {"security.protocol": "SSL", "ssl.ca.location": f"{tmp_path}/authority.pem"}
@@ -243,11 +254,9 @@ def test_a_secure_release_has_outside_listeners_runners_and_sql(tmp_path):
         load.join()
     assert not load.errors
     if has_sql:
-        http = urllib3.PoolManager(ca_certs=f"{tmp_path}/authority.pem")
         query = {"sql": "SELECT count(*) FROM orders"}
         login = {"Authorization": f"Bearer {token}"}
-        url = "https://safe-0.safe.default.svc:9600/v1/sql"
-        answer = http.request("POST", url, json=query, headers=login).json()
+        answer = http.request("POST", f"{api}/sql", json=query, headers=login).json()
         assert answer.get("rows") == [[str(len(load.acknowledged))]], answer
 
     monitoring = ["--set", "monitoring.enabled=true,monitoring.tokenSecret=prometheus"]
