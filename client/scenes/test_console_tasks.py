@@ -170,7 +170,7 @@ def test_long_names_long_errors_and_a_deep_trace_stay_in_sight(cluster, page):
     expect(page.locator("h1")).to_contain_text("applications have stopped")
     expect(row(page, "Handler").first).to_contain_text(LONG[:150])
     expect(row(page, "Dead letters: 3")).to_be_visible()
-    expect(row(page, "No members")).to_contain_text("is 1, or")
+    expect(row(page, "No members").filter(has_text=group)).to_contain_text("is 1, or")
     review(page, "stopped")
     link(page, "Topics")
     expect(row(page, LONG).get_by_role("cell").nth(3)).to_have_text("51")

@@ -19,6 +19,8 @@ interface KeyList {
 /** The keys that changed last are those of so many events. */
 const RECENT_EVENTS = 500;
 const PARTITIONS_MAX = 1_024;
+/** A node searches for a prefix only for a while, so the list joins up to so many of its answers. */
+const PAGES_MAX = 10;
 
 const RECENT_COLUMNS: Columns<EventJson> = {
   Key: (event) => keyLink(event.topic, event),
@@ -105,7 +107,19 @@ function Recent({ topic, path }: TabProps) {
 
 function ByPrefix({ topic, path, params: { prefix, cursor } }: TabProps) {
   const query = { prefix, cursor, limit: PAGE_ROWS };
-  const load = (signal: AbortSignal) => send<KeyList>("GET", `${path}/keys`, { query, signal });
+  const load = async (signal: AbortSignal) => {
+    let list: KeyList = { keys: [], cursor: cursor ?? "" };
+    for (
+      let left = PAGES_MAX;
+      left && list.cursor !== null && list.keys.length < PAGE_ROWS;
+      left--
+    ) {
+      const next = { ...query, cursor: list.cursor || undefined };
+      const page = await send<KeyList>("GET", `${path}/keys`, { query: next, signal });
+      list = { keys: [...list.keys, ...page.keys], cursor: page.cursor };
+    }
+    return list;
+  };
   const list = useLoad(JSON.stringify(query), load);
   const columns: Columns<KeyList["keys"][0]> = {
     Key: (listed) => keyLink(topic.name, listed),
