@@ -44,7 +44,7 @@ inputs kafka 'PRI * HTTP/2.0' '\x16\x03\x01\x02' "$(frame 18 3 '\x00\x05kcat\x02
 label=$(sed -n 's/^| label.*`\(.*\)` |$/ \1/p' docs/formats/segment.md | tr -d '\n')
 label=${label// /\\x}
 inputs segment "$label$(printf 'knot%.0s' {1..128})$label" "$label"
-inputs token 'eyJhbGciOiJFZERTQSJ9.e30.AA' '{"alg":"RS256","kid":"a"}\n{"iss":"a","exp":1.5}\nsigned'
+inputs token 'eyJhbGciOiJFZERTQSJ9.e30.AA' '{"alg":"RS256","kid":"a"}\n{"iss":"a","exp":1.5}\ns'
 inputs certificate
 # Self-signed, for O=shop and CN=ann.
 base64 -d >"$DIR/corpus/certificate/1" <<'END'
