@@ -10,7 +10,7 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
   test-http sim zoo bench bench-http bench-peers bench-plan bench-transactions microbench \
   bench-backup bench-compaction bench-counts bench-rules bench-sql manual sql test-sql fmt \
-  lint verify test-kubernetes package-arm64
+  lint verify test-java test-kubernetes package-arm64
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
@@ -81,6 +81,11 @@ test-kafka: deps ## compare answers with a real Kafka broker, and migrate from i
 test-http: deps ## the HTTP API, its clients and the console; ARGS go to pytest
 	cargo build --locked --workspace --bins
 	QUIPU_BIN=$(TARGET_DIR)/debug bash scripts/scenes.sh $(ARGS)
+
+test-java: deps ## the Java client: its linters, its tests and the scenes; ARGS go to pytest
+	cargo build --locked --workspace --bins
+	QUIPU_BIN=$(TARGET_DIR)/debug bash scripts/java.sh
+	QUIPU_BIN=$(TARGET_DIR)/debug bash scripts/java.sh --scenes $(ARGS)
 
 test-kubernetes: deps ## the image and the chart on a real Kubernetes; needs root
 	cargo build --locked --workspace --bins

@@ -8,7 +8,7 @@ readonly TURNS=(
   "upgrade-0.3 upgrade-acting kafka-versions kafka-compare"
   "upgrade-6e76ded6 kubernetes"
   "kafka-clients transaction-kills kafka-tools s3-switch kafka-connect kafka-logins racks"
-  "zoo"
+  "zoo java"
   "kafka-migration kafka-streams kafka-flink package client-packages"
   "sql openapi console"
   "strict-sim fuzz rustdoc openid"
@@ -131,6 +131,7 @@ scenes() {
 
 suite_console() { scenes test_console{,_tasks}.py; }
 suite_openid() { scenes test_openid.py; }
+suite_java() { QUIPU_BIN=$BIN bash scripts/java.sh --scenes; }
 suite_racks() { need prometheus --version && scenes test_racks.py -rP; }
 suite_openapi() { scenes test_openapi.py -rP; }
 suite_client_packages() { scenes test_packages.py; }

@@ -5,7 +5,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from cluster import Cluster
-from drivers import Asyncio, Blocking, TypeScript
+from drivers import Asyncio, Blocking, Java, TypeScript
 
 pytest_plugins = ["chromium", "quipu._pytest_plugin"]
 
@@ -35,7 +35,7 @@ def secure(tmp_path_factory):
         yield cluster
 
 
-@pytest.fixture(params=[Blocking, Asyncio, TypeScript])
+@pytest.fixture(params=[Blocking, Asyncio, TypeScript, pytest.param(Java, marks=pytest.mark.java)])
 def connect(request, cluster):
     with ExitStack() as clients:
         yield lambda urls=cluster.urls, **options: clients.enter_context(

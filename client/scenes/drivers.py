@@ -1,4 +1,4 @@
-"""The three clients behind one interface, so that each scene is written once.
+"""The clients behind one interface, so that each scene is written once.
 
 A driver has the calls of the blocking Python client, and returns plain dictionaries. Also:
 
@@ -37,6 +37,12 @@ import quipu
 import quipu.aio
 
 from cluster import ROOT
+
+# `scripts/java.sh --scenes` builds these. Short runs start faster without the optimising compiler.
+CLASS_PATH = ":".join(
+    str(ROOT / "client/java/target" / it) for it in ("classes", "test-classes", "dependency/*")
+)
+JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", CLASS_PATH]
 
 
 class HandlerError(Exception):
@@ -220,26 +226,22 @@ class Asyncio(Blocking):
         return taken
 
 
-class TypeScript:
-    def __init__(self, urls, authority=None, **options):
-        program = ROOT / "client/typescript/dist/test/driver.js"
-        self.program = subprocess.Popen(
-            ["node", program, ",".join(urls), json.dumps(typescript_options(options))],
-            env=os.environ | {"NODE_EXTRA_CA_CERTS": str(authority or "")},
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
+class Program:
+    """A driver in a process of its own, which answers each line of JSON with one."""
+
+    def __init__(self, command, **variables):
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        self.program = subprocess.Popen(command, env=os.environ | variables, **pipes)
 
     def __getattr__(self, name):
-        return partial(self.call, camel(name))
+        return partial(self.call, name)
 
-    def call(self, *args, **options):
-        line = json.dumps([*args, typescript_options(options)], default=to_typescript)
+    def exchange(self, line, object_hook):
         print(line, file=self.program.stdin, flush=True)
-        answer = json.loads(self.program.stdout.readline(), object_hook=of_typescript)
+        answer = json.loads(self.program.stdout.readline(), object_hook=object_hook)
         if "error" in answer:
-            raise getattr(quipu, answer["error"])(answer["problem"])
+            kind = re.sub("(Error|Exception)?$", "Error", answer["error"], count=1)
+            raise getattr(quipu, kind)(answer["problem"])
         for warning in answer["warnings"]:
             warnings.warn(warning, quipu.QuipuWarning, stacklevel=1)
         return answer.get("result")
@@ -247,6 +249,30 @@ class TypeScript:
     def close(self):
         self.program.kill()
         self.program.communicate()
+
+
+class TypeScript(Program):
+    def __init__(self, urls, authority=None, **options):
+        program = ROOT / "client/typescript/dist/test/driver.js"
+        command = ["node", program, ",".join(urls), json.dumps(typescript_options(options))]
+        super().__init__(command, NODE_EXTRA_CA_CERTS=str(authority or ""))
+
+    def call(self, name, /, *args, **options):
+        line = json.dumps([camel(name), *args, typescript_options(options)], default=to_typescript)
+        return self.exchange(line, of_typescript)
+
+
+class Java(Program):
+    def __init__(self, urls, **options):
+        super().__init__([*java("Driver"), ",".join(urls), json.dumps(options, default=str)])
+
+    def call(self, name, /, *args, **options):
+        line = json.dumps({"name": name, "args": args} | options, default=to_java)
+        return self.exchange(line, of_java)
+
+
+def java(program):
+    return [*JAVA, f"io.quipu.client.scenes.{program}"]
 
 
 def copy_of(event, topic):
@@ -312,4 +338,15 @@ def of_typescript(value):
         }
     if "heldBackBy" in value:
         value["held_back_by"] = value.pop("heldBackBy")
+    return bytes.fromhex(value["bytes"]) if "bytes" in value else value
+
+
+def to_java(value):
+    return to_typescript(value) if isinstance(value, bytes | datetime) else vars(value)
+
+
+def of_java(value):
+    if "causation_id" in value:
+        times = {name: value[name] for name in ("time", "appended_at")}
+        return value | {name: it and datetime.fromisoformat(it) for name, it in times.items()}
     return bytes.fromhex(value["bytes"]) if "bytes" in value else value

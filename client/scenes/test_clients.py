@@ -1,4 +1,4 @@
-"""What the blocking, the asyncio and the TypeScript client must all do, against real nodes."""
+"""What the clients in Python, TypeScript and Java must all do, against real nodes."""
 
 import asyncio
 import inspect
@@ -277,7 +277,7 @@ def test_a_poisoned_key_stops_only_itself_until_it_is_retried(cluster, connect, 
     assert (failed["origin"], failed["attempts"]) == (f"{topic}/0:7", 2)
     message, innermost, *_ = failed["error"].splitlines()
     assert message.endswith("poison 7") and failed["record"]["key"] == "k7"
-    assert innermost.startswith("    at ") and "driver" in innermost
+    assert innermost.startswith("    at ") and "driver" in innermost.lower()
     assert [(it["status"], int(it["record"]["value"])) for it in behind] == [
         ("waiting", number) for number in waiting
     ]

@@ -1,11 +1,12 @@
-"""Runs the examples, and the pages' blocks of curl, Python and JavaScript."""
+"""Runs the examples, and the pages' blocks of curl, Python, JavaScript and Java."""
 
 import re
 import sys
 
 import pytest
 
-from cluster import ROOT
+from cluster import ROOT, run
+from drivers import JAVA
 
 ID_AND_TIME = r" [0-9a-f-]{36} \d{4}-\d\d-\d\d.*\n"
 ORDERS = (
@@ -46,3 +47,12 @@ def test_the_code_on_pages_runs(cluster, flights):
     for language, code in blocks:
         code = code.replace("localhost:9600", cluster.urls[0].removeprefix("http://"))
         cluster.run(*INTERPRETERS[language], code.replace("curl ", "curl --fail-with-body "))
+
+
+@pytest.mark.java
+def test_the_java_on_its_page_runs(quipu_node, tmp_path):
+    [code] = re.findall(r"^```java\n(.*?)^```", (ROOT / "docs/java.md").read_text(), re.M | re.S)
+    code = code.replace("http://127.0.0.1:9600", quipu_node.url)
+    main = f"class Main {{ public static void main(String[] words) {{ {code} }} }}"
+    (tmp_path / "Main.java").write_text(f"import io.quipu.client.*; import java.util.*; {main}")
+    assert run(*JAVA, tmp_path / "Main.java") == "{by=Ada}\n"

@@ -10,6 +10,7 @@ import quipu
 from quipu import NewEvent
 
 from cluster import ROOT, until
+from drivers import java
 
 pytestmark = pytest.mark.filterwarnings("ignore::quipu.QuipuWarning")
 
@@ -109,13 +110,16 @@ def test_a_seek_handles_a_letter_whose_event_is_gone(cluster, connect, removal):
     assert letters(cluster, topic) == []
 
 
-@pytest.mark.parametrize("program", ["python", "javascript", "command"])
+@pytest.mark.parametrize(
+    "program", ["python", "javascript", "command", pytest.param("java", marks=pytest.mark.java)]
+)
 def test_an_event_that_kills_its_process_becomes_a_dead_letter_and_no_other_does(cluster, program):
     topic = cluster.topic(1)
     append(cluster, topic, a=[1], b=[2], huge=[3, 4], c=[5], d=[6])
     command = {
         "python": [sys.executable, "-c", PYTHON, topic],
         "javascript": ["node", "--input-type=module", "-e", JAVASCRIPT, topic],
+        "java": [*java("Crasher"), topic],
         "command": ["sh", "-c", f"exec {COMMAND}", topic, "! grep -q 3 || kill -9 $PPID"],
     }[program]
 

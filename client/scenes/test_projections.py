@@ -18,20 +18,25 @@ import quipu
 from quipu import NewEvent, Part
 
 from cluster import ROOT, Cluster, run, until
+from drivers import java
+from issuers import free_port
 from test_clients import data, numbers
 
 PROGRAMS = {
     "blocking": [sys.executable, ROOT / "client/scenes/projector.py"],
     "asyncio": [sys.executable, ROOT / "client/scenes/projector.py"],
     "typescript": ["node", ROOT / "client/typescript/dist/test/projector.js"],
+    "java": java("Projector"),
 }
+KINDS = [pytest.param(it, marks=[pytest.mark.java] * (it == "java")) for it in PROGRAMS]
 
 
 class Postgres:
-    """Listens only on a socket in its folder."""
+    """Listens on a socket in its folder, and on loopback, because JDBC needs a port."""
 
     def __init__(self, folder):
         self.folder, self.user = folder, "nobody" if os.getuid() == 0 else None
+        self.port = free_port()
         shutil.chown(folder, self.user or os.getuid())
         self.run("initdb", "-NUann", "-EUTF8", "--locale=C", "data")
 
@@ -40,12 +45,13 @@ class Postgres:
         run(programs / program, *arguments, user=self.user, cwd=self.folder)
 
     def control(self, *words):
-        self.run("pg_ctl", "-Ddata", "-llog", "-o", f"-h '' -k {self.folder}", *words)
+        options = f"-h 127.0.0.1 -p {self.port} -k {self.folder}"
+        self.run("pg_ctl", "-Ddata", "-llog", "-o", options, *words)
 
     def new_database(self):
         name = f"d{uuid.uuid4().hex}"
-        self.run("createdb", "-Uann", "-h", self.folder, name)
-        return f"postgresql://ann@/{name}?host={self.folder}"
+        self.run("createdb", "-Uann", "-h", self.folder, f"-p{self.port}", name)
+        return f"postgresql://127.0.0.1:{self.port}/{name}?user=ann"
 
 
 def open_files(process):
@@ -104,10 +110,15 @@ def postgres():
             server.control("-mimmediate", "stop")
 
 
-@pytest.fixture(params=[(kind, it) for kind in PROGRAMS for it in ("sqlite", "postgres")], ids=str)
-def model(request, cluster, postgres, tmp_path):
-    kind, store = request.param
-    database = postgres.new_database() if store == "postgres" else str(tmp_path / "model.db")
+@pytest.fixture(params=KINDS)
+def kind(request):
+    return request.param
+
+
+@pytest.fixture(params=["sqlite", "postgres"])
+def model(request, kind, cluster, postgres, tmp_path):
+    is_postgres = request.param == "postgres"
+    database = postgres.new_database() if is_postgres else str(tmp_path / "model.db")
     return Model(cluster, kind, database, [cluster.topic(3), cluster.topic(2)])
 
 
@@ -259,7 +270,6 @@ def test_a_faulty_handler_stops_its_projection_until_a_rebuild(model, fault):
     assert model.ids() == ["good"]
 
 
-@pytest.mark.parametrize("kind", PROGRAMS)
 def test_a_projection_outlasts_an_outage_but_not_its_topic(kind, tmp_path):
     with Cluster(tmp_path, "-n", 1) as own:
         model = Model(own, kind, str(tmp_path / "model.db"), [own.topic(2)])

@@ -178,10 +178,10 @@ fn is_left_out(name: &str) -> bool {
     name == ".git"
         || name == ".quipu"
         || name == ".cargo/rocksdb.toml"
-        || ["target", "corpus", "artifacts"].iter().any(|dir| name == format!("node/fuzz/{dir}"))
+        || ["corpus", "artifacts"].iter().any(|dir| name == format!("node/fuzz/{dir}"))
         || name == "target"
         || name.starts_with("target-")
-        || [".profraw", "/node_modules", "/__pycache__", "/dist"]
+        || [".profraw", "/node_modules", "/__pycache__", "/dist", "/target"]
             .iter()
             .any(|end| name.ends_with(end))
 }

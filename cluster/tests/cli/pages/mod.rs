@@ -232,6 +232,8 @@ fn data_on_pages_is_what_it_says() {
             "toml" => settings_error(&block.text),
             "rust" if !rust::is_tested(&block) => Some("no test runs this".to_owned()),
             "rust" | "sh" | "console" | "text" | "hex" | "python" | "js" | "sql" | "yaml" => None,
+            // `scripts/java.sh --scenes` runs these.
+            "java" => None,
             // `scripts/kafka/migrate.py` gives this one to MirrorMaker.
             "properties" if block.location.starts_with("docs/migrating.md") => None,
             other => Some(format!("what is `{other}`?")),

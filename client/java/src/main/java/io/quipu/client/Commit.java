@@ -1,0 +1,12 @@
+package io.quipu.client;
+
+import com.fasterxml.jackson.databind.node.ObjectNode;
+
+/** Stands for the event that a consumer is handling. {@link Client#appendAtomic} commits it. */
+public final class Commit {
+  final ObjectNode json;
+
+  Commit(ObjectNode json) {
+    this.json = json;
+  }
+}
