@@ -10,8 +10,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 # shellcheck source=scripts/test-environment.sh
 source scripts/test-environment.sh
 
-need default-jdk-headless javac --version
-need maven mvn --version
+need_java
 QUIPUD=$(realpath -m "${QUIPU_BIN:-target/debug}")/quipud
 export QUIPUD
 readonly MAVEN=(mvn --batch-mode --no-transfer-progress --file client/java)

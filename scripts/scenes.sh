@@ -57,8 +57,7 @@ case ${1:-} in
       npm_install node/console
     fi
     if [[ $* != *.py* || $* == *openid* ]]; then
-      need default-jdk-headless javac --version
-      need maven mvn --version
+      need_java
     fi
     if [[ $* != *.py* || $* == *projections* ]]; then
       need postgresql compgen -G '/usr/lib/postgresql/*/bin/initdb'

@@ -31,9 +31,8 @@ need postgresql compgen -G '/usr/lib/postgresql/*/bin/initdb'
 if [ "${1:-}" = --bench ]; then
   QUIPU_SQL=$QUIPU_BIN/quipu-sql python bench.py "${@:2}"
 else
-  need default-jdk-headless javac -version
+  need_java
   need libpostgresql-jdbc-java test -e /usr/share/java/postgresql.jar
-  need maven mvn --version
   need curl curl --version
   need chromium chromium --version
   [ -n "$is_built" ] || cargo build --locked

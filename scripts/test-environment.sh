@@ -13,6 +13,14 @@ need() {
   fi
 }
 
+# Debian's packages of these are too old.
+need_java() {
+  if ! javac --release 25 --version >/dev/null 2>&1 || ! command -v mvn >/dev/null; then
+    echo "JDK 25 or Maven is not installed"
+    exit 77
+  fi
+}
+
 # Puts on the path the cached environment named $1, with the packages in the file $2.
 use_venv() {
   local venv

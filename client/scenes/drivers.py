@@ -42,7 +42,8 @@ from cluster import ROOT
 CLASS_PATH = ":".join(
     str(ROOT / "client/java/target" / it) for it in ("classes", "test-classes", "dependency/*")
 )
-JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", CLASS_PATH]
+JVM_FLAGS = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "--enable-native-access=ALL-UNNAMED"]
+JAVA = ["java", *JVM_FLAGS, "-cp", CLASS_PATH]
 
 
 class HandlerError(Exception):

@@ -53,6 +53,5 @@ def test_the_code_on_pages_runs(cluster, flights):
 def test_the_java_on_its_page_runs(quipu_node, tmp_path):
     [code] = re.findall(r"^```java\n(.*?)^```", (ROOT / "docs/java.md").read_text(), re.M | re.S)
     code = code.replace("http://127.0.0.1:9600", quipu_node.url)
-    main = f"class Main {{ public static void main(String[] words) {{ {code} }} }}"
-    (tmp_path / "Main.java").write_text(f"import io.quipu.client.*; import java.util.*; {main}")
+    (tmp_path / "Main.java").write_text(f"import io.quipu.client.*; void main() {{ {code} }}")
     assert run(*JAVA, tmp_path / "Main.java") == "{by=Ada}\n"

@@ -41,8 +41,6 @@ JVM_FLAGS = [
     # None lives long enough for the better compiler and collector to pay off.
     "-XX:TieredStopAtLevel=1",
     "-XX:+UseSerialGC",
-    # Or else Java 22 sees a terminal everywhere, and the producer prints prompts.
-    "-Djdk.console=java.base",
 ]
 
 # What the scripts of these names start in Kafka's distribution.
