@@ -9,7 +9,7 @@ const { outputFiles } = await build({
   loader: { ".html": "copy", ".svg": "copy" },
   bundle: true,
   minify: true,
-  target: "es2022",
+  target: "es2025",
   outdir: "dist",
   write: false,
 });

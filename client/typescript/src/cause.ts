@@ -9,10 +9,12 @@ interface Storage {
   run<T>(cause: Cause, work: () => T): T;
 }
 
-/** In a variable, so that a bundler for browsers does not look for it. */
-const MODULE = "node:async_hooks";
-let storage: Storage | undefined;
-let loading: Promise<void> | undefined;
+const { process } = globalThis as {
+  process?: { getBuiltinModule?(name: string): { AsyncLocalStorage: new () => Storage } };
+};
+/** Not an import, so that a bundler for browsers does not look for the module. */
+const hooks = process?.getBuiltinModule?.("node:async_hooks");
+const storage = hooks && new hooks.AsyncLocalStorage();
 
 export function currentCause(): Cause | undefined {
   return storage?.getStore();
@@ -20,15 +22,5 @@ export function currentCause(): Cause | undefined {
 
 /** Links the events that `work` appends to an event, or to the id of a request. */
 export async function causedBy<T>(cause: Cause, work: () => T): Promise<Awaited<T>> {
-  if (!storage) await (loading ??= load());
   return await (storage ? storage.run(cause, work) : work());
-}
-
-async function load(): Promise<void> {
-  if (!("process" in globalThis)) return;
-  type Module = { AsyncLocalStorage: new () => Storage };
-  const loaded = (await import(/* webpackIgnore: true */ /* @vite-ignore */ MODULE).catch(
-    () => undefined,
-  )) as Module | undefined;
-  storage = loaded && new loaded.AsyncLocalStorage();
 }

@@ -1,18 +1,12 @@
 // Base64, UUIDs and path segments, with only what both Node.js and browsers have.
 
 export function toBase64(value: string | Uint8Array): string {
-  const bytes = typeof value === "string" ? new TextEncoder().encode(value) : value;
-  return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
-}
-
-export function fromBase64(text: string): Uint8Array {
-  return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
+  return (typeof value === "string" ? new TextEncoder().encode(value) : value).toBase64();
 }
 
 /** `crypto.randomUUID` is missing on pages without TLS. */
 export function uuid(): string {
-  const bytes = crypto.getRandomValues(new Uint8Array(15));
-  const hex = Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  const hex = crypto.getRandomValues(new Uint8Array(15)).toHex();
   return hex.replace(/(.{8})(.{4})(.{3})(.{3})/, "$1-$2-4$3-a$4-");
 }
 

@@ -1,7 +1,7 @@
 // Events and results, and their form in JSON.
 
 import { currentCause } from "./cause.js";
-import { fromBase64, toBase64, uuid } from "./encoding.js";
+import { toBase64, uuid } from "./encoding.js";
 
 /** An event that was read. Records of other clients may lack any attribute. */
 export interface Event<Data = unknown> {
@@ -107,12 +107,14 @@ export function eventOf<Data>(json: EventJson): Event<Data> {
   const { causationid, correlationid, key_base64, data_base64, headers_base64, ...other } = json;
   const { appended_at, complete_at, ...rest } = other;
   const binary = Object.entries(headers_base64 ?? {}).map(
-    ([name, text]) => [name, fromBase64(text)] as const,
+    ([name, text]) => [name, Uint8Array.fromBase64(text)] as const,
   );
   return {
     ...rest,
-    key: key_base64 === undefined ? json.key : fromBase64(key_base64),
-    data: (data_base64 === undefined ? (json.data ?? null) : fromBase64(data_base64)) as Data,
+    key: key_base64 === undefined ? json.key : Uint8Array.fromBase64(key_base64),
+    data: (data_base64 === undefined
+      ? (json.data ?? null)
+      : Uint8Array.fromBase64(data_base64)) as Data,
     headers: { ...json.headers, ...Object.fromEntries(binary) },
     causationId: causationid,
     correlationId: correlationid,

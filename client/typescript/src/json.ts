@@ -1,33 +1,33 @@
-// JSON with exact integers: one that a `number` can't hold is a `bigint`. On its way through the
-// built-in parser, such an integer is a string with a random tag that no data has.
+// JSON with exact integers: one that a `number` can't hold is a `bigint`.
 
-import { uuid } from "./encoding.js";
-
-const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
+/** What ES2026 adds. TypeScript 6, with which ESLint reads the code, has no types for it. */
+const json = JSON as unknown as {
+  parse(
+    text: string,
+    revive: (name: string, value: unknown, context: { source: string }) => unknown,
+  ): unknown;
+  rawJSON(text: string): object;
+};
 
 /** Like `JSON.parse`, but returns integers beyond 2^53 as `bigint`. */
 export function parseJson(text: string): unknown {
   if (!/\d{16}/.test(text)) return JSON.parse(text);
-  const tag = uuid();
-  const tagged = text.replace(STRING_OR_NUMBER, (token) =>
-    /^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? `"${tag}${token}"` : token,
-  );
-  return JSON.parse(tagged, (_, value: unknown) =>
-    typeof value === "string" && value.startsWith(tag) ? BigInt(value.slice(tag.length)) : value,
+  return json.parse(text, (_, value, { source }) =>
+    typeof value === "number" && !Number.isSafeInteger(value) && /^-?\d+$/.test(source)
+      ? BigInt(source)
+      : value,
   );
 }
 
 /** Like `JSON.stringify`, but writes a `bigint`, and refuses what that would silently lose. */
 export function stringifyJson(value: unknown): string {
-  let tag = "";
-  const text = JSON.stringify(value, (name, value: unknown) => {
+  return JSON.stringify(value, (name, value: unknown) => {
     if (typeof value === "number" && !Number.isFinite(value)) {
       throw new RangeError(`${name} is ${value}, which JSON does not have`);
     }
     if ([ArrayBuffer, DataView, Blob, Map, Set].some((type) => value instanceof type)) {
       throw new TypeError(`${name} is no JSON; an event's bytes are a Uint8Array`);
     }
-    return typeof value === "bigint" ? `${(tag ||= uuid())}${value}` : value;
+    return typeof value === "bigint" ? json.rawJSON(String(value)) : value;
   });
-  return tag ? text.replace(new RegExp(`"${tag}(-?\\d+)"`, "g"), "$1") : text;
 }

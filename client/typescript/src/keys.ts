@@ -1,6 +1,6 @@
 // Reads the events of one key, and lists keys.
 
-import { fromBase64, segment, toBase64 } from "./encoding.js";
+import { segment, toBase64 } from "./encoding.js";
 import { erasedVersion, isGone } from "./errors.js";
 import type { EventJson } from "./events.js";
 import type { Transport } from "./transport.js";
@@ -87,7 +87,7 @@ export async function* listKeys(transport: Transport, topic: string) {
       { query: { cursor } },
     );
     for (const { key, key_base64, version } of page.keys) {
-      yield { key: key_base64 === undefined ? key : fromBase64(key_base64), version };
+      yield { key: key_base64 === undefined ? key : Uint8Array.fromBase64(key_base64), version };
     }
     cursor = page.cursor ?? undefined;
   } while (cursor !== undefined);

@@ -149,6 +149,5 @@ function go(endpoint: string, query: Record<string, string | undefined>) {
 }
 
 function base64url(bytes: Uint8Array) {
-  const text = btoa(String.fromCharCode(...bytes));
-  return text.replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+  return bytes.toBase64({ alphabet: "base64url", omitPadding: true });
 }

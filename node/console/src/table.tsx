@@ -26,7 +26,7 @@ export function Table<T>(props: {
   const [sortedBy, sortBy] = useState("");
   const key = sortKeys?.[sortedBy];
   const rows = key
-    ? [...props.rows].sort((a, b) => +(key(a) > key(b)) - +(key(a) < key(b)))
+    ? props.rows.toSorted((a, b) => +(key(a) > key(b)) - +(key(a) < key(b)))
     : props.rows;
   const first = chosen < rows.length ? chosen : 0;
   const columns = Array.isArray(props.columns) ? props.columns : Object.entries(props.columns);

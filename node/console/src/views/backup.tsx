@@ -71,7 +71,7 @@ function Details(status: Status) {
   const failures = status.failures.map(({ job, error }) => `The ${job} fails: ${error}`);
   const problems = [...status.problems, ...failures];
   const size = (topic: TopicStorage) => Math.max(topic.local_bytes, topic.remote_bytes);
-  const largest = [...topics].sort((a, b) => size(b) - size(a)).slice(0, TOPICS_MAX);
+  const largest = topics.toSorted((a, b) => size(b) - size(a)).slice(0, TOPICS_MAX);
   const names = deleted.slice(-TOPICS_MAX).map(({ topic }) => topic);
   return (
     <>

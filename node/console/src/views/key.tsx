@@ -2,10 +2,9 @@
 // the chosen one are loaded.
 
 import { resource } from "client/client";
-import { fromBase64 } from "client/encoding";
 import { QuipuError } from "client/errors";
 import type { EventJson, State } from "client/events";
-import { useEffect, useLayoutEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { changed, type Params } from "../address";
 import { send, useGet, useLoad } from "../api";
 import { Form, TextArea } from "../form";
@@ -42,7 +41,7 @@ const CHANGE_COLUMNS: Columns<Change> = {
 
 export function Key({ params }: { params: Params }) {
   const { topic = "", key = "", key_base64, fold } = params;
-  const [path, query] = resource(topic, key_base64 ? fromBase64(key_base64) : key);
+  const [path, query] = resource(topic, key_base64 ? Uint8Array.fromBase64(key_base64) : key);
   const head = useGet<{ version: number }>(
     `${path}/events`,
     { ...query, after: Number.MAX_SAFE_INTEGER },
@@ -178,7 +177,8 @@ function Slider({ last, version }: { last: number; version: number }) {
     if (version !== requested.current) move(version);
     requested.current = version;
   }, [version]);
-  useEffect(() => {
+  // The cleanup of `useEffect` runs only after the next paint, when another view may be open.
+  useLayoutEffect(() => {
     if (moved === requested.current) return;
     const timer = setTimeout(() => {
       requested.current = moved;

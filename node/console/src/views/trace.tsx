@@ -45,7 +45,7 @@ function Tree({ rows, id }: { rows: Row[]; id: string }) {
   const columns: Columns<Row> = {
     "No.#": (row) => row.number,
     Event: ({ event, depth }) => (
-      <div class={depth ? "effect" : undefined} style={{ marginLeft: depth * step }}>
+      <div class={depth ? "effect" : undefined} style={{ marginLeft: `${depth * step}px` }}>
         <a href={eventHref(event)} aria-current={event.id === id}>
           {wrapped(event.type ?? event.id ?? "event")}
         </a>
