@@ -41,7 +41,7 @@ def eventually(is_so, seconds=240):
         try:
             assert is_so()
             return
-        except (AssertionError, subprocess.CalledProcessError, urllib3.exceptions.HTTPError):
+        except AssertionError, subprocess.CalledProcessError, urllib3.exceptions.HTTPError:
             if time.monotonic() > deadline:
                 raise
         time.sleep(1)

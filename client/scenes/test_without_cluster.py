@@ -47,7 +47,7 @@ class Everything:
     payments: dict[int, list[Paid]]
     pair: tuple[int, timedelta]
     tags: frozenset[str] = frozenset()
-    parent: "Everything | None" = None
+    parent: Everything | None = None
     notes: list[str] = field(default_factory=list)
 
 

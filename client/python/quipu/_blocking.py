@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from functools import partial, wraps
 from time import sleep
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Concatenate, Self, Unpack
 
 from . import _calls, _sql
 from ._calls import LONG_POLL_SECONDS, Key, ReadOptions, Topics
@@ -18,15 +18,12 @@ from ._urllib3 import Handler, Transport
 
 __all__ = ["Client", "Consumer", "Decision", "Projection", "Repository"]
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _method(
+def _method[**P, T](
     call: Callable[Concatenate[Session, P], Steps[T]],
-) -> Callable[Concatenate["Client", P], T]:
+) -> Callable[Concatenate[Client, P], T]:
     @wraps(call)
-    def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+    def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return self._run(call(self, *args, **kwargs))
 
     show_result_type(method)
@@ -66,9 +63,9 @@ class Client(Transport):
             if cursor is None:
                 return
 
-    def decide(
+    def decide[**P, T](
         self,
-        command: Callable[Concatenate["Decision", P], T],
+        command: Callable[Concatenate[Decision, P], T],
         /,
         *args: P.args,
         **kwargs: P.kwargs,
@@ -109,7 +106,7 @@ class Client(Transport):
                 return
             page = self._run(_calls.page_after(self, topic, page, options, wait))
 
-    def _run(self, steps: Steps[T]) -> T:
+    def _run[T](self, steps: Steps[T]) -> T:
         resume = partial(steps.send, None)
         while True:
             try:
@@ -151,7 +148,7 @@ class Consumer(Member[Client]):
         return self._client._run(self._next())
 
 
-class Repository(Aggregates[Client, T]):
+class Repository[T](Aggregates[Client, T]):
     """The aggregates of a topic with `keys=indexed`. `evolve` and `decide` are plain functions."""
 
     def load(self, key: Key) -> State[T]:
@@ -168,7 +165,7 @@ class Repository(Aggregates[Client, T]):
 class Decision(Changes[Client]):
     """What a command of `Client.decide` has loaded, and wants to append."""
 
-    def load(self, repository: Repository[T], key: Key) -> T:
+    def load[T](self, repository: Repository[T], key: Key) -> T:
         """Returns an aggregate's state. The decision counts only if that stays as it is."""
         return self._client._run(self._load(repository, key))
 

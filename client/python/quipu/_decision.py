@@ -2,20 +2,19 @@
 
 import time
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._callbacks import refuse_unrun
 from ._calls import Events, Key, LoadedPart, append_atomic, key_bytes
 from ._errors import QuipuError, UnavailableError, client_problem
-from ._repository import Aggregates, C, Loaded, S, needs_another_load
-from ._session import Steps, backoff, result_of
+from ._repository import Aggregates, Loaded, needs_another_load
+from ._session import Session, Steps, backoff, result_of
 from ._types import Json, NewEvent, correlate
 
-D = TypeVar("D", bound="Changes[Any]")
 Repository = Aggregates[Any, Any]
 
 
-class Changes(Generic[C]):
+class Changes[C: Session]:
     def __init__(self, client: C) -> None:
         self._client = client
         self._loads: list[tuple[Repository, Loaded]] = []
@@ -29,7 +28,7 @@ class Changes(Generic[C]):
             place = (repository._topic, key_bytes(key))
             self._events.setdefault(place, (repository, []))[1].extend(new)
 
-    def _load(self, repository: Aggregates[C, S], key: Key) -> Steps[S]:
+    def _load[S](self, repository: Aggregates[C, S], key: Key) -> Steps[S]:
         self._check(repository)
         if (repository._topic, key_bytes(key)) in self._events:
             raise ValueError(f"load {key!r} before you append to it")
@@ -91,7 +90,9 @@ class Changes(Generic[C]):
         return True
 
 
-def decide_until_stored(begin: Callable[[], D], command: Callable[[D], Any]) -> Steps[Any]:
+def decide_until_stored[D: Changes[Any]](
+    begin: Callable[[], D], command: Callable[[D], Any]
+) -> Steps[Any]:
     """A refusal, or a result without events, counts only for states that were all current once."""
     started, pauses = time.monotonic(), backoff(0.2)
     while True:

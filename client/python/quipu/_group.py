@@ -3,14 +3,12 @@
 import time
 import uuid
 from collections import deque
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ._calls import LONG_POLL_SECONDS, Moment, position, segment
 from ._errors import QuipuError
 from ._session import Session, Steps, outlasting, warn
 from ._types import Event, event_of
-
-C = TypeVar("C", bound=Session)
 
 SESSION_ENDED = (
     "UNKNOWN_GROUP",
@@ -22,7 +20,7 @@ SESSION_ENDED = (
 )
 
 
-class Member(Generic[C]):
+class Member[C: Session]:
     def __init__(
         self,
         client: C,

@@ -421,8 +421,8 @@ class Processor(Member[Session]):
         answer: Json = await self._run(self._client._call(method, path, query, body, wait=wait))
         return answer
 
-    def _spawn(self, work: Awaitable[None]) -> "asyncio.Task[None]":
-        def note_end(task: "asyncio.Task[None]") -> None:
+    def _spawn(self, work: Awaitable[None]) -> asyncio.Task[None]:
+        def note_end(task: asyncio.Task[None]) -> None:
             self._tasks.remove(task)
             # asyncio logs an exception that nobody has asked for.
             if not task.cancelled() and (error := task.exception()):

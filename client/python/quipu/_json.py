@@ -9,7 +9,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import cache
-from types import NoneType, UnionType
+from types import NoneType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 from uuid import UUID
 
@@ -57,7 +57,7 @@ def from_json(kind: Any, value: Any, path: str = "data") -> Any:
     # A NewType, or an alias of the statement `type`.
     if inner := getattr(kind, "__supertype__", None) or getattr(kind, "__value__", None):
         return from_json(inner, value, path)
-    if origin in (Union, UnionType):
+    if origin is Union:
         options = [it for it in arguments if it is not NoneType or value is None]
         for option in options[:-1]:
             with suppress(ValueError):

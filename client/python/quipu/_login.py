@@ -114,7 +114,7 @@ class RenewedToken:
 def seconds_left(token: str) -> float:
     """The time of a JSON Web Token. Its `iat` limits the error of a clock that is behind."""
     try:
-        claims = json.loads(urlsafe_b64decode(token.split(".")[1] + "=="))
+        claims = json.loads(urlsafe_b64decode(token.split(".")[1]))
         return float(claims["exp"] - max(time.time(), claims.get("iat", 0)))
-    except (IndexError, KeyError, TypeError, ValueError):
+    except IndexError, KeyError, TypeError, ValueError:
         return UNKNOWN_SECONDS

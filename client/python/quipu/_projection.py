@@ -3,16 +3,16 @@
 import re
 import time
 from collections.abc import Callable
-from typing import Any, Generic
+from typing import Any
 
 from ._callbacks import refuse_unrun
 from ._calls import Topics, describe_held_back, page, topic_list
 from ._database import Database, is_conflict
 from ._errors import UnavailableError, client_problem
 from ._handlers import Stop
-from ._repository import C
 from ._session import (
     OUTAGE_PAUSE_SECONDS,
+    Session,
     Steps,
     backoff,
     checked_token,
@@ -30,7 +30,7 @@ class StoppedError(Exception):
     pass
 
 
-class Projector(Generic[C]):
+class Projector[C: Session]:
     def __init__(
         self,
         client: C,

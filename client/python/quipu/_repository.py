@@ -8,7 +8,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterable
 from copy import deepcopy
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ._cache import Cache, Known, digest, identities
 from ._callbacks import refuse_unrun
@@ -18,9 +18,7 @@ from ._session import TOKEN_REFUSED, Session, Steps, backoff
 from ._snapshots import Snapshots, SnapshotStore
 from ._types import Appended, Event, Json, Placed, State, correlate
 
-C = TypeVar("C", bound=Session)
-S = TypeVar("S")
-Decide = Callable[[S], Iterable[object]]
+type Decide[S] = Callable[[S], Iterable[object]]
 
 
 class Loaded(NamedTuple):
@@ -32,7 +30,7 @@ class Loaded(NamedTuple):
     topic_id: str | None
 
 
-class Aggregates(Generic[C, S]):
+class Aggregates[C: Session, S]:
     def __init__(
         self,
         client: C,

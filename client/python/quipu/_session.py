@@ -14,7 +14,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from decimal import Decimal
 from ssl import SSLContext
-from typing import Any, NamedTuple, TypeVar, get_args
+from typing import Any, NamedTuple, get_args
 from urllib.parse import urlencode, urlsplit
 
 from ._errors import QuipuWarning, UnavailableError, error_of
@@ -22,8 +22,6 @@ from ._event_types import EventTypes
 from ._json import is_record, to_json
 from ._login import RenewedToken, problem_of
 from ._types import Event, Json, cloud_event_of, event_of
-
-T = TypeVar("T")
 
 CONNECT_SECONDS = 2.0
 # A node retries for 10 s by itself; a longer silence means that it hangs.
@@ -60,7 +58,7 @@ class NoResponse(NamedTuple):
 
 # A call yields a request to get its `Response` or `NoResponse`, the seconds of a pause, or what an
 # async function of the application has returned, to get its result.
-Steps = Generator[Request | float | Awaitable[Any], Any, T]
+type Steps[T] = Generator[Request | float | Awaitable[Any], Any, T]
 
 
 class Session:
@@ -218,7 +216,7 @@ class Session:
                 idle.append((key, sequence + 1))
 
 
-def outlasting(call: Callable[[], Steps[T]]) -> Steps[T]:
+def outlasting[T](call: Callable[[], Steps[T]]) -> Steps[T]:
     """Repeats a call of a subscription until the cluster is available again."""
     while True:
         try:
@@ -234,7 +232,7 @@ def checked_token(token: str) -> str:
     return token
 
 
-def result_of(returned: Awaitable[T] | T) -> Steps[T]:
+def result_of[T](returned: Awaitable[T] | T) -> Steps[T]:
     """Awaits what a function of the application has returned, if that function is async."""
     result: T = (yield returned) if inspect.isawaitable(returned) else returned
     return result

@@ -141,5 +141,5 @@ def _is_same(one: Any, other: Any) -> bool:
     if isinstance(one, Mapping) and isinstance(other, Mapping):
         return one.keys() == other.keys() and all(_is_same(one[at], other[at]) for at in one)
     return bool(one == other) and (
-        not isinstance(one, list | tuple) or all(map(_is_same, one, other))
+        not isinstance(one, list | tuple) or all(map(_is_same, one, other, strict=True))
     )

@@ -7,12 +7,11 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
 from datetime import UTC, datetime
-from typing import Any, Generic, TypeVar
+from typing import Any
 
-S = TypeVar("S")
 Json = dict[str, Any]
 
-CAUSE: ContextVar["Event | str | None"] = ContextVar("quipu.cause", default=None)
+CAUSE: ContextVar[Event | str | None] = ContextVar("quipu.cause", default=None)
 
 
 @dataclass(frozen=True)
@@ -117,7 +116,7 @@ class KeyEvents:
 
 
 @dataclass(frozen=True)
-class State(Generic[S]):
+class State[S]:
     state: S
     version: int
 

@@ -14,16 +14,7 @@ import urllib3
 from urllib3.exceptions import ConnectTimeoutError, HTTPError
 
 from ._handlers import ProcessOptions, Processor
-from ._session import (
-    CONNECT_SECONDS,
-    TOKEN_HEADER,
-    NoResponse,
-    Request,
-    Response,
-    Session,
-    Steps,
-    T,
-)
+from ._session import CONNECT_SECONDS, TOKEN_HEADER, NoResponse, Request, Response, Session, Steps
 from ._types import Event
 
 Handler = Callable[[Event], object]
@@ -51,7 +42,7 @@ class Transport(Session):
             def in_thread(event: Event) -> Awaitable[object]:
                 return asyncio.wrap_future(threads.submit(copy_context().run, call, event))
 
-            def run_in_thread(steps: Steps[T]) -> Awaitable[T]:
+            def run_in_thread[T](steps: Steps[T]) -> Awaitable[T]:
                 return asyncio.to_thread(run, steps)
 
             asyncio.run(Processor(self, run_in_thread, topic, in_thread, **options).run())

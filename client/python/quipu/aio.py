@@ -3,7 +3,7 @@
 from asyncio import sleep
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from functools import partial, wraps
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, Unpack
+from typing import Any, Concatenate, Self, Unpack
 
 from . import _calls, _sql
 from ._aiohttp import Handler, Transport
@@ -18,15 +18,12 @@ from ._types import Event, KeyVersion, State
 
 __all__ = ["Client", "Consumer", "Decision", "Projection", "Repository"]
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-def _method(
+def _method[**P, T](
     call: Callable[Concatenate[Session, P], Steps[T]],
-) -> Callable[Concatenate["Client", P], Coroutine[Any, Any, T]]:
+) -> Callable[Concatenate[Client, P], Coroutine[Any, Any, T]]:
     @wraps(call)
-    async def method(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+    async def method(self: Client, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await self._run(call(self, *args, **kwargs))
 
     show_result_type(method)
@@ -67,9 +64,9 @@ class Client(Transport):
             if cursor is None:
                 return
 
-    async def decide(
+    async def decide[**P, T](
         self,
-        command: Callable[Concatenate["Decision", P], Awaitable[T]],
+        command: Callable[Concatenate[Decision, P], Awaitable[T]],
         /,
         *args: P.args,
         **kwargs: P.kwargs,
@@ -113,7 +110,7 @@ class Client(Transport):
                 return
             page = await self._run(_calls.page_after(self, topic, page, options, wait))
 
-    async def _run(self, steps: Steps[T]) -> T:
+    async def _run[T](self, steps: Steps[T]) -> T:
         resume = partial(steps.send, None)
         while True:
             try:
@@ -155,7 +152,7 @@ class Consumer(Member[Client]):
         return await self._client._run(self._next())
 
 
-class Repository(Aggregates[Client, T]):
+class Repository[T](Aggregates[Client, T]):
     """The aggregates of a topic with `keys=indexed`. `evolve` and `decide` are plain functions."""
 
     async def load(self, key: Key) -> State[T]:
@@ -172,7 +169,7 @@ class Repository(Aggregates[Client, T]):
 class Decision(Changes[Client]):
     """What a command of `Client.decide` has loaded, and wants to append."""
 
-    async def load(self, repository: Repository[T], key: Key) -> T:
+    async def load[T](self, repository: Repository[T], key: Key) -> T:
         """Returns an aggregate's state. The decision counts only if that stays as it is."""
         return await self._client._run(self._load(repository, key))
 
