@@ -41,10 +41,6 @@ missing_packages() {
   have make || echo make
   have flock || echo util-linux
   [ -n "$(find_libclang)" ] || echo libclang-dev
-  # Only a package must have the console.
-  if [ -n "${QUIPU_DEPS_PACKAGE:-}" ] || { [ "$(id -u)" = 0 ] && have apt-get; }; then
-    have npm || echo npm
-  fi
   if [ -n "${QUIPU_DEPS_PACKAGE:-}" ] && have dpkg-deb; then
     have dpkg-shlibdeps || echo dpkg-dev
   fi

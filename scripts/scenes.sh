@@ -21,19 +21,16 @@ npm_install() {
   fi
 }
 
-need npm npm --version
+need_node
 need curl curl --version
 need jq jq --version
 use_venv scenes client/scenes/requirements.txt
-# Debian 12 has Node.js 18, where `crypto` is not global by default.
-if [[ $(node --version) == v18.* ]]; then export NODE_OPTIONS=--experimental-global-webcrypto; fi
 npm_install client/typescript
 npm --prefix client/typescript run --silent prepare
 # Within the client's package, the tutorial finds that and its other dependencies.
 readonly TUTORIAL=client/typescript/dist/tutorial
 mkdir -p "$TUTORIAL"
 cp examples/courses/typescript/{*.ts,tsconfig.json} "$TUTORIAL"
-client/typescript/node_modules/.bin/tsc --project "$TUTORIAL"
 
 case ${1:-} in
   --lint)
@@ -43,6 +40,7 @@ case ${1:-} in
     (cd client/python && PYTHONPATH='' mypy --cache-dir=/dev/null .)
     (cd examples/courses/python && mypy --cache-dir=/dev/null .)
     npm_install node/console
+    client/typescript/node_modules/.bin/tsc --project "$TUTORIAL"
     npm --prefix client/typescript run lint
     npm --prefix client/typescript run lint -- --no-ignore 'dist/tutorial/*.ts'
     npm --prefix node/console run lint

@@ -21,13 +21,27 @@ need_java() {
   fi
 }
 
+need_node() {
+  if ! node -e 'process.exit(+(parseInt(process.versions.node) < 26))' 2>/dev/null ||
+    ! command -v npm >/dev/null; then
+    echo "Node.js 26 or npm is not installed"
+    exit 77
+  fi
+}
+
 # Puts on the path the cached environment named $1, with the packages in the file $2.
+# It has Python 3.15, unless a `.python-version` beside that file names another.
 use_venv() {
-  local venv
-  venv=${XDG_CACHE_HOME:-$HOME/.cache}/quipu/$1-$(cksum <"$2" | cut -d ' ' -f 1)
-  need python3-venv python3 -c 'import ensurepip'
+  local folder version=3.15 venv
+  folder=$(dirname "$2")
+  [ ! -e "$folder/.python-version" ] || version=$(<"$folder/.python-version")
+  venv=${XDG_CACHE_HOME:-$HOME/.cache}/quipu/$1-$version-$(cksum <"$2" | cut -d ' ' -f 1)
   if [ ! -e "$venv/installed" ]; then
-    python3 -m venv "$venv"
+    # pyenv chooses by the working directory.
+    if ! (cd "$folder" && "python$version" -m venv "$venv"); then
+      echo "Python $version with venv is not installed"
+      exit 77
+    fi
     "$venv/bin/pip" install --quiet --disable-pip-version-check --requirement "$2"
     touch "$venv/installed"
   fi

@@ -39,8 +39,6 @@ def test_the_code_on_pages_runs(cluster, flights):
     (cluster.folder / "flights.jsonl").write_text(flights)
     (cluster.folder / "node_modules").mkdir()
     (cluster.folder / "node_modules/quipu-client").symlink_to(ROOT / "client/typescript")
-    libsql = ROOT / "client/typescript/node_modules/libsql"
-    (cluster.folder / "node_modules/libsql").symlink_to(libsql)
     pages = "".join(page.read_text() for page in [ROOT / "README.md", *ROOT.glob("docs/**/*.md")])
     blocks = re.findall(r"^```(sh http|python|js)\n(.*?)^```", pages, re.M | re.S)
     assert {language for language, _ in blocks} == set(INTERPRETERS)

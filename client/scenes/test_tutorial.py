@@ -13,11 +13,11 @@ from quipu.testing import Node
 
 from cluster import BIN, ROOT, run
 
-EXAMPLE, BUILT = ROOT / "examples/courses", ROOT / "client/typescript/dist/tutorial/dist"
+EXAMPLE, COPY = ROOT / "examples/courses", ROOT / "client/typescript/dist/tutorial"
 PAGE = ROOT / "docs/tutorial.md"
 PROGRAMS = {
     "python": [sys.executable, EXAMPLE / "python/main.py"],
-    "typescript": ["node", BUILT / "main.js"],
+    "typescript": ["node", COPY / "main.ts"],
 }
 
 
@@ -41,7 +41,7 @@ def test_a_node_that_does_not_start_says_why(monkeypatch):
 def test_its_own_tests_pass():
     plugin = ["-p", "quipu._pytest_plugin", "-p", "no:cacheprovider"]
     assert "4 passed" in run(sys.executable, "-m", "pytest", *plugin, cwd=EXAMPLE / "python")
-    assert "pass 4" in run("node", "--test", BUILT / "school.test.js")
+    assert "pass 4" in run("node", "--test", COPY / "school.test.ts")
 
 
 def test_the_page_shows_the_code_of_the_example():

@@ -2,9 +2,9 @@
 
 import { Decimal } from "decimal.js";
 import { Client } from "quipu-client";
-import { type SchoolEvent, types } from "./events.js";
-import { projectionOf, rowsOf } from "./read-model.js";
-import { Refused, School } from "./school.js";
+import { type SchoolEvent, types } from "./events.ts";
+import { projectionOf, rowsOf } from "./read-model.ts";
+import { Refused, School } from "./school.ts";
 
 const client = new Client(undefined, { types });
 const [school, projection] = [new School(client), projectionOf(client, "school.db")];

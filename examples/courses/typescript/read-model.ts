@@ -1,8 +1,8 @@
 // The tables that queries read.
 
-import Database from "libsql";
+import { DatabaseSync, type SQLInputValue } from "node:sqlite";
 import { type Client, Projection } from "quipu-client";
-import type { SchoolEvent } from "./events.js";
+import type { SchoolEvent } from "./events.ts";
 
 const setup = `
 DROP TABLE IF EXISTS courses;
@@ -13,8 +13,8 @@ CREATE TABLE bookings (course TEXT, student TEXT, status TEXT, PRIMARY KEY (cour
 CREATE TABLE students (name TEXT PRIMARY KEY, courses INTEGER);
 `;
 
-function apply(db: Database.Database, { key, type, data }: SchoolEvent) {
-  const run = (sql: string, ...values: unknown[]) => db.prepare(sql).run(...values);
+function apply(db: DatabaseSync, { key, type, data }: SchoolEvent) {
+  const run = (sql: string, ...values: SQLInputValue[]) => db.prepare(sql).run(...values);
   switch (type) {
     case "course.opened":
       return run("INSERT INTO courses VALUES (?, ?, ?)", key, data.seats, data.price.toFixed(2));
@@ -35,15 +35,15 @@ function apply(db: Database.Database, { key, type, data }: SchoolEvent) {
 }
 
 export function projectionOf(client: Client<SchoolEvent>, file: string) {
-  const connect = () => new Database(file);
+  const connect = () => new DatabaseSync(file);
   return new Projection(client, "school", ["courses", "students"], apply, { connect, setup });
 }
 
 export function rowsOf(file: string): string[] {
-  const db = new Database(file);
+  const db = new DatabaseSync(file);
   const rows = ["courses", "bookings", "students"].flatMap((table) => {
-    const found = db.prepare(`SELECT * FROM ${table} ORDER BY 1, 2`).raw().all() as unknown[][];
-    return found.map((row) => [table, ...row].join(" "));
+    const found = db.prepare(`SELECT * FROM ${table} ORDER BY 1, 2`).all();
+    return found.map((row) => [table, ...Object.values(row)].join(" "));
   });
   db.close();
   return rows;

@@ -1,13 +1,13 @@
 import assert from "node:assert/strict";
-import { mkdtempSync, rmSync } from "node:fs";
+import { mkdtempDisposableSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { test } from "node:test";
 import { Decimal } from "decimal.js";
 import { Client } from "quipu-client";
 import { Scenario, startNode } from "quipu-client/testing";
-import { types } from "./events.js";
-import { projectionOf, rowsOf } from "./read-model.js";
-import { Refused, School } from "./school.js";
+import { types } from "./events.ts";
+import { projectionOf, rowsOf } from "./read-model.ts";
+import { Refused, School } from "./school.ts";
 
 const [due, price] = [new Date("2030-01-01"), new Decimal("49.90")];
 const opened = { type: "course.opened", data: { seats: 1, price } } as const;
@@ -37,14 +37,13 @@ await test("a paid seat is not released", async () => {
 await test("ten students compete for three seats", async (t) => {
   const node = await startNode(t);
   const school = new School(new Client(node.url, { types }));
-  const folder = mkdtempSync(`${tmpdir()}/school-`);
-  t.after(() => rmSync(folder, { recursive: true }));
+  using folder = mkdtempDisposableSync(`${tmpdir()}/school-`);
   await school.createTopics();
   await school.open("math", 3, price);
 
   const book = (student: string) =>
     school.book("math", student, due).catch((error) => assert(error instanceof Refused));
   await Promise.all([..."abcdefghij"].map(book));
-  await projectionOf(school.client, `${folder}/school.db`).catchUp();
-  assert.equal(rowsOf(`${folder}/school.db`)[0], "courses math 0 49.90");
+  await projectionOf(school.client, `${folder.path}/school.db`).catchUp();
+  assert.equal(rowsOf(`${folder.path}/school.db`)[0], "courses math 0 49.90");
 });

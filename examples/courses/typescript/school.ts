@@ -2,7 +2,7 @@
 
 import type { Decimal } from "decimal.js";
 import { type Client, Repository } from "quipu-client";
-import type { SchoolEvent } from "./events.js";
+import type { SchoolEvent } from "./events.ts";
 
 const COURSES_MAX = 2;
 
@@ -40,10 +40,12 @@ function evolveStudent(count: number, { type }: SchoolEvent): number {
 }
 
 export class School {
+  readonly client;
   readonly courses;
   readonly students;
 
-  constructor(readonly client: Client<SchoolEvent>) {
+  constructor(client: Client<SchoolEvent>) {
+    this.client = client;
     this.courses = new Repository(client, "courses", newCourse, evolveCourse, { cache: 1000 });
     this.students = new Repository(client, "students", () => 0, evolveStudent);
   }
