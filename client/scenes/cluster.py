@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import urlencode
 
-import quipu
 import urllib3
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -89,7 +88,10 @@ class Cluster:
         return name
 
     def client(self):
-        return quipu.Client(self.urls, token=self.token, ssl=self.ssl)
+        # The tests in sql/tests import this file, and have no client.
+        from quipu import Client
+
+        return Client(self.urls, token=self.token, ssl=self.ssl)
 
     def send(self, method, path, body=None, headers=None, node=0, stream=False, **query):
         """Returns the response, whatever its status. Write `from_` for the parameter `from`."""

@@ -78,7 +78,7 @@ def texts_of(connection: psycopg.Connection, query: str, parameters: object = No
 def agree(ours: object, theirs: object) -> bool:
     """Numbers may differ in their trailing zeros, and doubles after the ninth digit."""
     if isinstance(ours, list) and isinstance(theirs, list):
-        return len(ours) == len(theirs) and all(map(agree, ours, theirs))
+        return len(ours) == len(theirs) and all(map(agree, ours, theirs, strict=True))
     if isinstance(ours, str) and isinstance(theirs, str) and re.search(r"\.|e\+", ours + theirs):
         try:
             return math.isclose(float(ours), float(theirs), rel_tol=1e-9, abs_tol=1e-9)
