@@ -4,8 +4,10 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 
-readonly RUFF=0.14.0 MYPY=1.18.2
-readonly TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/quipu/lint/ruff-$RUFF-mypy-$MYPY
+readonly RUFF=0.17.8 MYPY=2.5.0
+# mypy is compiled for one version of Python.
+PYTHON=$(python3 -c 'import sys; print(sys.implementation.cache_tag)')
+readonly TOOLS=${XDG_CACHE_HOME:-$HOME/.cache}/quipu/lint/ruff-$RUFF-mypy-$MYPY-$PYTHON
 
 if [ ! -e "$TOOLS/installed" ]; then
   python3 -m pip install --quiet --disable-pip-version-check --upgrade --target "$TOOLS" \

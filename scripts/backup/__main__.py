@@ -9,8 +9,6 @@
 The exit code is 0 if all worked, 1 if not, and 77 if SeaweedFS can't be installed.
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 import shutil

@@ -3,8 +3,6 @@
 The part `size` uses a directory, because SeaweedFS does not free deleted objects in time.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

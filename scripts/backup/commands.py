@@ -1,7 +1,5 @@
 """What the tests ask of a cluster through the command line, and how they report."""
 
-from __future__ import annotations
-
 import json
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Under load, kills the S3 server and nodes, deletes all data directories, and restores."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

@@ -4,8 +4,6 @@ The seed decides which objects are harmed and how, which nodes restart, and whic
 restored. It does not decide the timing, so a failure may need several runs.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import random

@@ -1,7 +1,5 @@
 """Appends that are remembered, so that any topic can be compared with what it must have."""
 
-from __future__ import annotations
-
 import json
 import random
 import subprocess

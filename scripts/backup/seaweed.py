@@ -1,7 +1,5 @@
 """An S3 server on loopback: SeaweedFS from conda-forge, with one bucket."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Switches between two clusters under Kafka Streams: planned, back again, and unplanned."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

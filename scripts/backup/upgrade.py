@@ -3,8 +3,6 @@
 `quipu-live upgrade` has the checkers of the log; this has what concerns the object store.
 """
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from pathlib import Path

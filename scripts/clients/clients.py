@@ -73,13 +73,13 @@ CLIENTS = [
     Client(
         "kafkajs",
         "2.2.4",
-        packages.javascript("kafkajs.mjs", "kafkajs", "kafkajs-snappy@1.1.0", "lz4-napi@2.9.0"),
+        packages.javascript("kafkajs.mjs", "kafkajs", "kafkajs-snappy@1.1.0", "lz4-napi@2.10.0"),
         examples=("javascript/events.mjs",),
         lacks=frozenset([NULL_HEADER]),
     ),
     Client(
         "@platformatic/kafka",
-        "2.15.0",
+        "2.20.0",
         packages.javascript("platformatic.mjs", "@platformatic/kafka"),
         lacks=frozenset([REPEATED_HEADER]),
         protocols=("classic", "consumer"),

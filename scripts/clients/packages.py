@@ -17,10 +17,6 @@ from software import fetch_jars, installed, need
 HERE = Path(__file__).parent
 PROGRAMS = HERE / "programs"
 
-# What @platformatic/kafka needs, and zstd for kafkajs. The other one is from conda-forge.
-NODE_MIN = (22, 22)
-NODE = "nodejs-26.10.0"
-
 # Prints what Kafka's clients log.
 SLF4J = "1.7.36"
 
@@ -50,7 +46,8 @@ def python(program: str, package: str, extras: str = "") -> Install:
     def install(version: str) -> Installed:
         wanted = f"{package}[{extras}]=={version}"
         pip = [sys.executable, "-m", "pip", "install", "--disable-pip-version-check", "--target"]
-        folder = cached(f"{package}-{version}", lambda folder: run([*pip, folder, wanted]))
+        name = f"{package}-{version}-{sys.implementation.cache_tag}"
+        folder = cached(name, lambda folder: run([*pip, folder, wanted]))
         # The programs read lines as the checks do.
         paths = os.pathsep.join(map(str, [folder, HERE]))
         variables = {"PYTHONPATH": paths, "PYTHONDONTWRITEBYTECODE": "yes"}
@@ -84,15 +81,13 @@ def fetch_kcat(folder: Path) -> None:
 
 def javascript(program: str, *packages: str) -> Install:
     def install(version: str) -> Installed:
-        node = find_node()
-        # npm is itself a script for that node.
-        variables = {"PATH": os.pathsep.join([str(node.parent), os.environ["PATH"]])}
+        node = need("node")
         sources = [PROGRAMS / program, PROGRAMS / "lines.mjs"]
 
         def fill(folder: Path) -> None:
             wanted = [f"{packages[0]}@{version}", *packages[1:]]
             npm = [need("npm"), "install", "--prefix", folder, "--no-audit", "--no-fund"]
-            run([*npm, *wanted], env={**os.environ, **variables})
+            run([*npm, *wanted])
             for source in sources:
                 shutil.copy(source, folder)
 
@@ -100,24 +95,6 @@ def javascript(program: str, *packages: str) -> Install:
         return Installed([node, folder / program], folder, (node,))
 
     return install
-
-
-def find_node() -> Path:
-    """The Node.js of this machine if it is new enough, or else conda-forge's."""
-    found = shutil.which("node")
-    if found and is_new_enough(run([found, "--version"])):
-        return Path(found)
-    conda = shutil.which("micromamba")
-    if not conda:
-        raise Failed(f"needs Node.js {'.'.join(map(str, NODE_MIN))} or newer")
-    create = [conda, "create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]
-    folder = cached(NODE, lambda folder: run([*create, folder, NODE.replace("-", "=")]))
-    return folder / "bin" / "node"
-
-
-def is_new_enough(version: str) -> bool:
-    numbers = version.strip().removeprefix("v").split(".")
-    return tuple(map(int, numbers[:2])) >= NODE_MIN
 
 
 def go(program: str, module: str, *modules: str) -> Install:

@@ -6,8 +6,6 @@ Both run exactly once on the same three nodes, over a topic that is already full
 over the second half of the events, when the JVM is warm. Both must emit the same records.
 """
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

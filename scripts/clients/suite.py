@@ -1,7 +1,5 @@
 """Runs named checks, each on a new cluster, and prints a line for each."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import sys

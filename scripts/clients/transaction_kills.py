@@ -6,8 +6,6 @@ Arguments and exit codes are those of transactions.py. A producer begins a trans
 the one before has ended, so a `read_uncommitted` consumer shows which commits were acknowledged.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections import Counter

@@ -7,8 +7,6 @@ The first argument is the folder of quipud and quipu. Prints a line for each cli
 is 0 if all worked, 1 if not, and 77 if some client can't be installed and the rest worked.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from functools import partial

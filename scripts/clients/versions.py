@@ -8,8 +8,6 @@ kafka-clients, kafkajs and franz-go. Prints a line for each. The exit code is 0 
 not, and 77 if some client can't be installed and the rest worked.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections import Counter

@@ -6,8 +6,6 @@ The first argument is the folder of quipud and quipu. Prints a line for each job
 if all counts are exact, 1 if not, and 77 if some job can't be installed and the rest worked.
 """
 
-from __future__ import annotations
-
 import itertools
 import sys
 import time

@@ -6,8 +6,6 @@ The first argument is the folder of quipud and quipu; without more, both checks 
 The exit code is 0 if they passed, 1 if not, and 77 where Java or Kafka can't be had.
 """
 
-from __future__ import annotations
-
 import signal
 import sys
 import tempfile

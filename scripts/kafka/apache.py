@@ -1,7 +1,5 @@
 """One real Apache Kafka broker from Maven Central, with its defaults, to compare Quipu with."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Iterator

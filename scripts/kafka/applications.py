@@ -1,7 +1,5 @@
 """The producers, consumers and administrator of a migration, with confluent-kafka."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 import time

@@ -1,7 +1,5 @@
 """Builds record batches, also wrong ones, and reads those that a broker returns."""
 
-from __future__ import annotations
-
 import gzip
 import io
 import struct

@@ -1,8 +1,6 @@
 """Sends the same requests to a real Kafka broker and to a Quipu node, and compares the answers
 field by field. Only the differences of `differences.py` may remain."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The differences from Kafka that stay. The docs give the reason for each."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from pathlib import Path

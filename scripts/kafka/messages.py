@@ -4,8 +4,6 @@ The field names and layouts come from the message definitions in Kafka's own cli
 comparison does not depend on the library that Quipu's nodes use.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import re

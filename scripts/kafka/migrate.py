@@ -1,8 +1,6 @@
 """Follows docs/migrating.md: MirrorMaker 2 moves topics, settings and group offsets from a real
 Kafka to three nodes while a producer writes, and a consumer group switches over."""
 
-from __future__ import annotations
-
 import random
 import re
 import time

@@ -1,7 +1,5 @@
 """Sends a scenario's requests to one broker, and keeps the answers in a form that compares."""
 
-from __future__ import annotations
-
 import io
 import json
 import socket

@@ -12,8 +12,6 @@ got. Kafka's is in the brokers' checkpoint files. Kafka compacts on all three br
 cache; Quipu compacts on the leader, from the disk, and replicates what stays.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import re

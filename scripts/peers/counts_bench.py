@@ -6,8 +6,6 @@ It needs `perf` and the right to read tracepoints. Each load runs for a short an
 only the difference counts, which leaves out the start, the preparation and the warm-up.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -7,8 +7,6 @@ The latency runs from when a record was due to its delivery report. The round tr
 own statistic, the median over the nodes.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import json
@@ -44,7 +42,7 @@ def main() -> None:
         parser.error("--seconds and --repeat must be at least 1")
     # So that the servers are stopped then too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    sys.path.append(str(installed(PACKAGE, install)))
+    sys.path.append(str(installed(f"{PACKAGE}-{sys.implementation.cache_tag}", install)))
 
     quipu = arguments.binaries.resolve() / "quipu"
     system, ports = QuipuForKafka(quipu), free_ports(3 * SERVERS)

@@ -4,8 +4,6 @@ The table has a unique (key, version). The primary waits for one standby: of one
 is Quipu's quorum.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

@@ -10,8 +10,6 @@ On two cores Kafka still gets faster after the default warm-up. Raise `--warmup`
 rates agree.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import signal

@@ -1,7 +1,5 @@
 """The requests that both brokers get. Each module covers one family of requests."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from session import Session

@@ -1,7 +1,5 @@
 """The requests of operators' tools."""
 
-from __future__ import annotations
-
 from batches import Producer, batch, record
 from messages import Message
 from session import Session

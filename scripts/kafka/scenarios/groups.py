@@ -1,7 +1,5 @@
 """Group offsets, and members of classic and of consumer groups."""
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 
@@ -65,7 +63,8 @@ def offsets(session: Session) -> None:
         session.ask("OffsetCommit", **commit("offsets", "consumed", 10))
         session.compare(label, "OffsetCommit", **request)
         session.compare(f"after {label}", "OffsetFetch", **committed("offsets"))
-    stranger = commit("unknown", "consumed", 1) | {"MemberId": "m", "GenerationIdOrMemberEpoch": 3}
+    stranger = commit("unknown", "consumed", 1)
+    stranger |= {"MemberId": "m", "GenerationIdOrMemberEpoch": 3}
     session.compare("a member of an unknown group", "OffsetCommit", **stranger)
     session.compare("an empty group id", "OffsetCommit", **commit("", "consumed", 1))
     session.compare("an unknown group", "OffsetFetch", **committed("unknown", "consumed"))
@@ -156,7 +155,7 @@ def consumer_member(session: Session) -> None:
     me: Message = {"GroupId": "consumers", "MemberId": "first-member"}
     joining = me | {"RebalanceTimeoutMs": 60_000, "SubscribedTopicNames": ["shared"]}
     joining |= {"TopicPartitions": []}
-    refused = {
+    refused: dict[str, Message] = {
         "an unknown assignor": joining | {"ServerAssignor": "other"},
         "an invalid pattern": joining | {"SubscribedTopicRegex": "["},
         "no subscription": joining | {"SubscribedTopicNames": None},
@@ -176,14 +175,15 @@ def consumer_member(session: Session) -> None:
     me["MemberEpoch"] = joined["MemberEpoch"]
     owned = [{"TopicId": topic_id, "Partitions": [0, 1]}]
     session.compare("a member", "ConsumerGroupHeartbeat", TopicPartitions=owned, **me)
-    session.compare("an unknown member", "ConsumerGroupHeartbeat", **me | {"MemberId": "m"})
+    stranger: Message = me | {"MemberId": "m"}
+    session.compare("an unknown member", "ConsumerGroupHeartbeat", **stranger)
     request = {"GroupIds": ["consumers"], "IncludeAuthorizedOperations": True}
     session.compare("stable", "ConsumerGroupDescribe", **request)
     for label, epoch in ("its epoch", me["MemberEpoch"]), ("a future epoch", 1000):
         as_member = {"MemberId": me["MemberId"], "GenerationIdOrMemberEpoch": epoch}
         session.compare(label, "OffsetCommit", **commit("consumers", "shared", 0) | as_member)
     session.compare("leaving", "ConsumerGroupHeartbeat", **me | {"MemberEpoch": -1})
-    assigned = commit("consumers", "shared", 0) | {"MemberId": "assigns-itself"}
+    assigned: Message = commit("consumers", "shared", 0) | {"MemberId": "assigns-itself"}
     session.compare("by a consumer that assigns itself", "OffsetCommit", **assigned)
     session.compare("empty", "ConsumerGroupDescribe", GroupIds=["consumers"])
 

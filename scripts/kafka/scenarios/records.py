@@ -1,7 +1,5 @@
 """Appending, fetching, searching and deleting records."""
 
-from __future__ import annotations
-
 from batches import CONTROL, GZIP, TIME_MS, TRANSACTIONAL, Producer, batch, record
 from messages import Message
 from session import Session

@@ -1,7 +1,5 @@
 """Requests that many scenarios need."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from messages import Message

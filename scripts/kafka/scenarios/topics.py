@@ -1,7 +1,5 @@
 """Topics and their settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from messages import Message
