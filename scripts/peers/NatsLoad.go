@@ -52,22 +52,20 @@ func main() {
 	end := warm.Add(time.Duration(number(os.Args[6])) * time.Second)
 	took := make([]time.Duration, end.Sub(start)/gap)
 	var waiting sync.WaitGroup
-	waiting.Add(len(took))
 	for index := range took {
 		due := start.Add(time.Duration(index) * gap)
 		sleepUntil(due)
 		answer, err := stream.PublishAsync(names[index%len(names)], value)
 		check(err)
 		// Acknowledgements of different streams come in any order.
-		go func() {
-			defer waiting.Done()
+		waiting.Go(func() {
 			select {
 			case <-answer.Ok():
 				took[index] = time.Since(due)
 			case err := <-answer.Err():
 				check(err)
 			}
-		}()
+		})
 	}
 	waiting.Wait()
 	took = took[warm.Sub(start)/gap:]

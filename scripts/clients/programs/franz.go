@@ -143,12 +143,10 @@ func contend(addresses []string, topic, key, writers string) {
 	var newest atomic.Int64
 	var stopping atomic.Bool
 	var running sync.WaitGroup
-	running.Add(count)
 	for writer := range count {
 		client, err := kgo.NewClient(kgo.SeedBrokers(addresses...), kgo.DefaultProduceTopic(topic))
 		Check(err)
-		go func() {
-			defer running.Done()
+		running.Go(func() {
 			defer client.Close()
 			for !stopping.Load() {
 				version := newest.Load()
@@ -165,7 +163,7 @@ func contend(addresses []string, topic, key, writers string) {
 				}
 				newest.CompareAndSwap(version, version+1)
 			}
-		}()
+		})
 	}
 	_, err = io.ReadAll(os.Stdin)
 	Check(err)
