@@ -16,7 +16,7 @@ import urllib3
 from cluster import BIN, run, until
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "quipu/issuers"
-KEYCLOAK = "26.4.0"
+KEYCLOAK = "26.7.3"
 KUBERNETES = "1.34.3"
 PASSWORD = "correct horse"
 SECRET = "of-the-service"
@@ -52,7 +52,7 @@ def cached(name, fill):
 def from_maven(folder, *artifacts):
     for artifact in artifacts:
         copy = ["dependency:copy", f"-Dartifact={artifact}", f"-DoutputDirectory={folder}"]
-        run("mvn", "--batch-mode", *copy, cwd=CACHE)
+        run("mvn", "--batch-mode", "--ignore-transitive-repositories", *copy, cwd=CACHE)
 
 
 def free_port():

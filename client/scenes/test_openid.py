@@ -27,13 +27,11 @@ LEEWAY_SECONDS = 15
 SERVICE = "acme:service-account-billing"
 JARS = [
     "org.apache.kafka:kafka-clients:4.4.0",
-    "org.bitbucket.b_c:jose4j:0.9.6",
+    "org.bitbucket.b_c:jose4j:0.9.7",
     "org.slf4j:slf4j-api:1.7.36",
     "org.slf4j:slf4j-simple:1.7.36",
-    *(
-        f"com.fasterxml.jackson.core:jackson-{it}:2.17.2"
-        for it in ["core", "databind", "annotations"]
-    ),
+    "com.fasterxml.jackson.core:jackson-annotations:2.23",
+    *(f"com.fasterxml.jackson.core:jackson-{it}:2.23.1" for it in ["core", "databind"]),
 ]
 TYPESCRIPT = """
 const [, client, urls, tokenUrl, clientSecret, topic] = process.argv;
