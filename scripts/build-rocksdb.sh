@@ -54,7 +54,7 @@ compiler_flags() {
 
 # Compiles everything into $2/librocksdb.a. Any unit that fails fails the script.
 build_archive() {
-  local crate=$1 directory=$2 started=$SECONDS
+  local crate=$1 directory=$2 started=$SECONDS runtime
   shift 2
   (
     cd "$directory"
@@ -70,8 +70,11 @@ build_archive() {
     ' unit UNIT "$CXX" "$@"
     ar crs librocksdb.a unit-*.o
     rm -f unit-* sources
+    # The linker looks here first, so the programs also run where libstdc++ is older than $CXX.
+    runtime=$("$CXX" -print-file-name=libstdc++.a)
+    [ ! -e "$runtime" ] || cp "$runtime" .
     # A crash must not leave the final name on an empty file.
-    sync librocksdb.a
+    sync ./*.a
   )
   echo "build-rocksdb: built in $((SECONDS - started)) s"
 }

@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 240
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v6
@@ -25,17 +25,19 @@ jobs:
       - run: rustup component add clippy rustfmt
       # The checkout belongs to a user whom the container does not know.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      # The Kafka clients and tools of the slow suites.
-      - run: >
-          apt-get update && apt-get install -y --no-install-recommends
-          default-jdk-headless maven python3-pip python3-venv systemd
+      - run: apt-get update && apt-get install -y --no-install-recommends systemd
       - uses: actions/setup-go@v6
-        with: { go-version: stable, cache: false }
+        with: { go-version: "1.27", cache: false }
       - uses: actions/setup-node@v6
-        with: { node-version: 24 }
-      # Installs nextest, cargo-deny and grpcurl.
+        with: { node-version: 26 }
+      - uses: actions/setup-java@v5
+        with: { distribution: temurin, java-version: 25 }
+      # It also installs nextest, cargo-deny and grpcurl later.
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
+      - run: |
+          micromamba create -y -p "$RUNNER_TEMP/tools" -c conda-forge python=3.15 pip maven
+          echo "$RUNNER_TEMP/tools/bin" >>"$GITHUB_PATH"
       - run: bash .ci/run ${{ github.event_name == 'schedule' && '--full' || '' }}
         env:
           CI_NUMBER: ${{ github.run_number }}

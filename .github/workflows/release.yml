@@ -20,7 +20,7 @@ jobs:
         run: >
           docker run --rm --volume "$PWD:/src" --workdir /src
           --env SOURCE_DATE_EPOCH="$(git log -1 --format=%ct)"
-          rust:1.95-bookworm make package
+          rust:1.100-bookworm make package
       - name: Attach
         env:
           GH_TOKEN: ${{ github.token }}

@@ -24,7 +24,7 @@ const CHECKS: [&[&str]; 4] = [
 pub fn run(quipu_live: &Path, lasts: Duration, more: &[OsString]) -> anyhow::Result<bool> {
     let started = Instant::now();
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table.set_header(["check", "seconds", "verdict"]);
     let mut kept = true;
     for check in CHECKS.iter().cycle() {

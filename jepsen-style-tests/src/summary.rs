@@ -55,7 +55,7 @@ impl Summary {
     /// Formats the table. `wall` is the real time that the runs took.
     pub fn table(&self, wall: Duration) -> String {
         let mut table = Table::new();
-        table.load_preset(presets::NOTHING);
+        table.load_style(presets::NOTHING);
         let mut row = |name: &str, value: String| {
             table.add_row([name.to_owned(), value]);
         };

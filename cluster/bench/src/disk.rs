@@ -66,7 +66,8 @@ fn write_synced_blocks(
 ) -> std::io::Result<(Latencies, f64)> {
     let mut latencies = Latencies::default();
     let begun = Instant::now();
-    for block in chunk.chunks_exact(BLOCK_BYTES).cycle().take(syncs.try_into().unwrap_or(0)) {
+    let (blocks, _) = chunk.as_chunks::<BLOCK_BYTES>();
+    for block in blocks.iter().cycle().take(syncs.try_into().unwrap_or(0)) {
         let at = Instant::now();
         file.write_all(block)?;
         file.sync_data()?;

@@ -247,7 +247,7 @@ fn run_check(check: &'static str, arguments: &[&str], verdict: &mut Verdict) -> 
 /// Formats the results as a table.
 fn table(verdicts: &[Verdict]) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table.set_header(["bug", "breaks", "caught by", "seed", "runs", "seconds", "faults"]);
     for verdict in verdicts {
         let (check, seed) = match &verdict.caught {
@@ -290,7 +290,7 @@ fn table(verdicts: &[Verdict]) -> String {
 /// Formats the table of planted bugs and their checkers.
 pub fn list() -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table.set_header(["bug", "what is wrong", "breaks", "must be caught by"]);
     for planted in PLANTED_BUGS {
         let quick = if planted.quick { " (quick)" } else { "" };

@@ -3,7 +3,7 @@
 
 use jiff::civil::DateTime;
 use jiff::fmt::strtime;
-use jiff::{Timestamp, Zoned};
+use jiff::{Timestamp, ZonedDateTime};
 
 const TIMES_OF_DAY: [&str; 6] =
     ["", " %H:%M", " %H:%M:%S", " %H:%M:%S%.f", " %I:%M %p", " %I:%M:%S %p"];
@@ -33,7 +33,9 @@ impl Written {
             Some(ms) => Some(Written::Exact(ms)),
             None if is_number(text) => None,
             // The parser of local times would ignore this zone.
-            None if text.contains('[') => text.parse().ok().map(|it: Zoned| exact(it.timestamp())),
+            None if text.contains('[') => {
+                text.parse().ok().map(|it: ZonedDateTime| exact(it.timestamp()))
+            }
             None => text.parse().map(exact).or_else(|_| text.parse().map(Written::Local)).ok(),
         }
     }
@@ -50,7 +52,7 @@ impl Written {
             return Err(jiff::Error::from_args(format_args!("%Y needs four digits; %y reads two")));
         }
         let exact = match parts.iana_time_zone() {
-            Some(_) => Ok(parts.to_zoned()?.timestamp()),
+            Some(_) => Ok(parts.to_zoned_datetime()?.timestamp()),
             None => parts.to_timestamp(),
         };
         match exact {

@@ -1,11 +1,13 @@
 //! Parses the names and validity period of a certificate. `keyring` decides whether to trust it.
 
-use std::fmt;
+use std::fmt::{self, Write as _};
 use std::net::IpAddr;
 
-use x509_cert::der::Decode as _;
+use x509_cert::attr::AttributeTypeAndValue;
+use x509_cert::der::{Decode as _, Encode as _};
 use x509_cert::ext::pkix::name::GeneralName;
 use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
+use x509_cert::name::Name;
 use x509_cert::time::Time;
 
 /// The object identifier of the extended key usage `serverAuth` (RFC 5280), as DER.
@@ -36,20 +38,21 @@ impl Certificate {
     /// Parses a certificate in DER. Returns `None` if it is not valid X.509.
     #[must_use]
     pub fn parse(der: &[u8]) -> Option<Certificate> {
-        let signed = x509_cert::Certificate::from_der(der).ok()?.tbs_certificate;
-        let parts = signed.subject.0.iter().flat_map(|part| part.0.iter());
-        let names = signed.filter::<SubjectAltName>().flatten().flat_map(|(_, names)| names.0);
-        let mut usages = signed.filter::<ExtendedKeyUsage>().flatten();
+        let parsed = x509_cert::Certificate::from_der(der).ok()?;
+        let signed = parsed.tbs_certificate();
+        let names =
+            signed.filter_extensions::<SubjectAltName>().flatten().flat_map(|(_, names)| names.0);
+        let mut usages = signed.filter_extensions::<ExtendedKeyUsage>().flatten();
         let is_for_servers =
             usages.all(|(_, usage)| usage.0.iter().any(|oid| oid.as_bytes() == SERVER_AUTH));
         let ms = |time: Time| u64::try_from(time.to_unix_duration().as_millis()).ok();
         let certificate = Certificate {
-            subject: parts.map(text).collect::<Option<_>>()?,
-            distinguished_name: text(&signed.subject)?,
-            issuer: text(&signed.issuer)?,
+            subject: signed.subject().iter().map(attribute).collect::<Option<_>>()?,
+            distinguished_name: distinguished_name(signed.subject())?,
+            issuer: distinguished_name(signed.issuer())?,
             alternative_names: names.filter_map(|name| alternative_name(&name)).collect(),
-            begins_ms: ms(signed.validity.not_before)?,
-            ends_ms: ms(signed.validity.not_after)?,
+            begins_ms: ms(signed.validity().not_before)?,
+            ends_ms: ms(signed.validity().not_after)?,
             is_for_servers,
         };
         Some(certificate)
@@ -76,10 +79,31 @@ impl fmt::Display for Certificate {
     }
 }
 
-/// Formats a name. `to_string` would panic if the name can't be encoded.
-fn text(name: &impl fmt::Display) -> Option<String> {
+/// Formats a name as in RFC 4514, which has its last part first.
+fn distinguished_name(name: &Name) -> Option<String> {
+    let parts = name
+        .iter_rdn()
+        .map(|part| Some(part.iter().map(attribute).collect::<Option<Vec<_>>>()?.join("+")));
+    let mut parts = parts.collect::<Option<Vec<_>>>()?;
+    parts.reverse();
+    Some(parts.join(","))
+}
+
+/// Formats an attribute, such as `CN=ann`. Stored users and permissions contain this text, so it
+/// does not follow the library's newer names.
+fn attribute(attribute: &AttributeTypeAndValue) -> Option<String> {
     let mut text = String::new();
-    fmt::write(&mut text, format_args!("{name}")).ok().map(|()| text)
+    // `to_string` would panic if the value can't be encoded.
+    write!(text, "{attribute}").ok()?;
+    if let Some(value) = text.strip_prefix("GN=") {
+        text = format!("GIVENNAME={value}");
+    } else if text.starts_with("PKCS-9-") {
+        text = format!("{}=#", attribute.oid);
+        for byte in attribute.value.to_der().ok()? {
+            write!(text, "{byte:02x}").ok()?;
+        }
+    }
+    Some(text)
 }
 
 /// Formats an alternative name, unless it could pass for an escaped value or break a log line.
@@ -101,6 +125,17 @@ fn alternative_name(name: &GeneralName) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn names_are_written_as_stored_permissions_have_them() {
+        for text in [
+            r"CN=Doe\, Jane,OU=a+OU=b,O=Acme,L=Lima,ST=Lima,C=PE",
+            "GIVENNAME=Ann,SN=Doe,UID=7,DC=example",
+            "1.2.840.113549.1.9.2=#0c0161,1.2.3.4=#0c0162",
+        ] {
+            assert_eq!(distinguished_name(&text.parse().unwrap()).unwrap(), text);
+        }
+    }
 
     #[test]
     fn escapes_are_removed_once() {

@@ -343,7 +343,7 @@ fn time_of(kind: &ReplicaKind, command: &Bytes) -> Option<u64> {
             stamped().or_else(|| match MetadataCommand::decode(command.clone()).ok()? {
                 MetadataCommand::CreateTopic(create)
                 | MetadataCommand::CreateAssignedTopic(create, _) => {
-                    Some(create.time.ms()).filter(|_| !zoo::is(Bug::TimeInMemory))
+                    (!zoo::is(Bug::TimeInMemory)).then(|| create.time.ms())
                 }
                 _ => None,
             })

@@ -199,7 +199,7 @@ fn close_repaired(gaps: &mut [Gap], next: &Manifest) {
     let damaged = next.groups.iter().filter(|group| is_damaged(group));
     let damaged = BTreeSet::from_iter(damaged.map(|group| &group.topic));
     for gap in open_gaps(gaps, &LOSSES) {
-        gap.before_ms = Some(next.finished_ms).filter(|_| !damaged.contains(&gap.topic));
+        gap.before_ms = (!damaged.contains(&gap.topic)).then_some(next.finished_ms);
     }
 }
 

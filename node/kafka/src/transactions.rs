@@ -183,7 +183,11 @@ async fn commit_offsets(
             .with_partitions(partitions.collect())
     });
     // A member that has lost its generation must not pass as a client that names no member.
-    let generation = request.generation_id.max(if request.member_id.is_empty() { -1 } else { 0 });
+    let generation = request.generation_id_or_member_epoch.max(if request.member_id.is_empty() {
+        -1
+    } else {
+        0
+    });
     let commit = OffsetCommitRequest::default()
         .with_group_id(request.group_id)
         .with_generation_id_or_member_epoch(generation)

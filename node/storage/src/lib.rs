@@ -19,6 +19,9 @@
 //! - [`identity`]: the node and cluster that a data directory belongs to.
 //! - [`manifest`]: the replicas that it holds.
 
+// Its build script checks the machine before RocksDB is compiled.
+use quipud_needs as _;
+
 mod batch;
 pub mod entry;
 mod error;

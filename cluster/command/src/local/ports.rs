@@ -59,8 +59,7 @@ pub fn for_sql(base_port: u16) -> Option<u16> {
 /// Allocates unused ports for `count` nodes, reserved against other commands while this one runs.
 pub fn free(count: u16) -> anyhow::Result<Vec<NodePorts>> {
     let ports = local_nodes::ports::free(usize::from(count) * 2)?;
-    let ports = ports.chunks_exact(2).map(|pair| NodePorts { listen: pair[0], http: pair[1] });
-    Ok(ports.collect())
+    Ok(ports.as_chunks().0.iter().map(|&[listen, http]| NodePorts { listen, http }).collect())
 }
 
 /// The first port at which `cluster up --base-port` could start three nodes now.

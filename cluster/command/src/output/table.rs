@@ -12,7 +12,7 @@ pub enum Column {
 /// Formats rows under their column names. The text ends with a line feed.
 pub fn table(columns: &[Column], rows: impl IntoIterator<Item = Vec<String>>) -> String {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
+    table.load_style(presets::NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(columns.iter().map(|column| match column {
         Column::Text(name) | Column::Number(name) => name.to_uppercase(),
     }));

@@ -74,7 +74,7 @@ impl Vault {
             if !worker.is_working() {
                 return;
             }
-            let commit = Some(attempt).filter(|_| commits && worker.rng.bool());
+            let commit = (commits && worker.rng.bool()).then_some(attempt);
             let (first, count) = (commit.map_or(0, |_| ERASED_KEYS), worker.rng.usize(1..=3));
             let mut records = Vec::new();
             for key in worker.rng.choose_multiple(first..KEYS, count) {

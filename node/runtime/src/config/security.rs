@@ -81,8 +81,7 @@ impl SecurityConfig {
     /// The TLS files; `None` if TLS is off.
     pub fn files(&self) -> Option<TlsFiles> {
         let own = Some((self.certificate.clone()?, self.key.clone()?));
-        Some(TlsFiles { authority: self.authority.clone()?, own })
-            .filter(|_| self.mode > Security::Off)
+        (self.mode > Security::Off).then_some(TlsFiles { authority: self.authority.clone()?, own })
     }
 
     /// The pattern that a whole name in a certificate must match; its one group is the user name.

@@ -1,5 +1,6 @@
 //! Replication, failover and recovery of whole nodes in one process, over loopback sockets. Client
 //! behaviour and random faults are tested in `jepsen-style-tests`.
+#![expect(clippy::result_large_err, reason = "the tests compare the wire's error as it is")]
 
 mod addresses;
 mod classic_groups;
