@@ -5,12 +5,18 @@
   <parent>
     <groupId>org.springframework.boot</groupId>
     <artifactId>spring-boot-starter-parent</artifactId>
-    <version>3.5.16</version>
+    <version>4.2.1</version>
     <relativePath/>
   </parent>
   <groupId>school</groupId>
   <artifactId>school</artifactId>
   <version>1</version>
+
+  <properties>
+    <java.version>25</java.version>
+    <!-- SQLite's driver loads a native library. The jar's manifest allows that too. -->
+    <argLine>--enable-native-access=ALL-UNNAMED</argLine>
+  </properties>
 
   <dependencies>
     <dependency>
@@ -36,6 +42,16 @@
   <build>
     <finalName>school</finalName>
     <plugins>
+      <plugin>
+        <artifactId>maven-jar-plugin</artifactId>
+        <configuration>
+          <archive>
+            <manifestEntries>
+              <Enable-Native-Access>ALL-UNNAMED</Enable-Native-Access>
+            </manifestEntries>
+          </archive>
+        </configuration>
+      </plugin>
       <plugin>
         <groupId>org.springframework.boot</groupId>
         <artifactId>spring-boot-maven-plugin</artifactId>

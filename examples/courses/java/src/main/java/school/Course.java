@@ -18,16 +18,20 @@ record Course(Integer seats, Set<String> students, Map<String, Instant> unpaid) 
   }
 
   Course evolve(Event event) {
-    if (event.data() instanceof Opened opened) {
-      return new Course(opened.seats(), students, unpaid);
-    } else if (event.data() instanceof Booked booked) {
-      students.add(booked.student());
-      unpaid.put(booked.student(), booked.due());
-    } else if (event.data() instanceof Paid paid) {
-      unpaid.remove(paid.student());
-    } else if (event.data() instanceof Released released) {
-      students.remove(released.student());
-      unpaid.remove(released.student());
+    switch (event.data()) {
+      case Opened opened -> {
+        return new Course(opened.seats(), students, unpaid);
+      }
+      case Booked(String student, Instant due) -> {
+        students.add(student);
+        unpaid.put(student, due);
+      }
+      case Paid(String student) -> unpaid.remove(student);
+      case Released(String student) -> {
+        students.remove(student);
+        unpaid.remove(student);
+      }
+      case null, default -> {}
     }
     return this;
   }

@@ -18,7 +18,7 @@ class Main {
       school open COURSE SEATS PRICE | book COURSE STUDENT SECONDS | pay COURSE STUDENT\
       """;
 
-  public static void main(String[] words) {
+  static void main(String[] words) {
     SpringApplication.run(Main.class, words);
   }
 

@@ -50,29 +50,34 @@ class ReadModel {
   private void apply(Connection connection, Event event) {
     JdbcTemplate db = new JdbcTemplate(new SingleConnectionDataSource(connection, true));
     String key = event.key();
-    if (event.data() instanceof Opened it) {
-      String price = String.format(Locale.ROOT, "%.2f", it.price());
-      db.update("INSERT INTO courses VALUES (?, ?, ?)", key, it.seats(), price);
-    } else if (event.data() instanceof Booked it) {
-      db.update("UPDATE courses SET free = free - 1 WHERE name = ?", key);
-      db.update("INSERT INTO bookings VALUES (?, ?, 'unpaid')", key, it.student());
-    } else if (event.data() instanceof Paid it) {
-      db.update("REPLACE INTO bookings VALUES (?, ?, 'paid')", key, it.student());
-    } else if (event.data() instanceof Released it) {
-      db.update("UPDATE courses SET free = free + 1 WHERE name = ?", key);
-      db.update("DELETE FROM bookings WHERE course = ? AND student = ?", key, it.student());
-    } else if (event.data() instanceof Enrolled) {
-      db.update("INSERT OR IGNORE INTO students VALUES (?, 0)", key);
-      db.update("UPDATE students SET courses = courses + 1 WHERE name = ?", key);
-    } else if (event.data() instanceof Withdrawn) {
-      db.update("UPDATE students SET courses = courses - 1 WHERE name = ?", key);
+    switch (event.data()) {
+      case Opened it -> {
+        String price = String.format(Locale.ROOT, "%.2f", it.price());
+        db.update("INSERT INTO courses VALUES (?, ?, ?)", key, it.seats(), price);
+      }
+      case Booked(String student, _) -> {
+        db.update("UPDATE courses SET free = free - 1 WHERE name = ?", key);
+        db.update("INSERT INTO bookings VALUES (?, ?, 'unpaid')", key, student);
+      }
+      case Paid(String student) ->
+          db.update("REPLACE INTO bookings VALUES (?, ?, 'paid')", key, student);
+      case Released(String student) -> {
+        db.update("UPDATE courses SET free = free + 1 WHERE name = ?", key);
+        db.update("DELETE FROM bookings WHERE course = ? AND student = ?", key, student);
+      }
+      case Enrolled _ -> {
+        db.update("INSERT OR IGNORE INTO students VALUES (?, 0)", key);
+        db.update("UPDATE students SET courses = courses + 1 WHERE name = ?", key);
+      }
+      case Withdrawn _ ->
+          db.update("UPDATE students SET courses = courses - 1 WHERE name = ?", key);
+      case null, default -> {}
     }
   }
 
   private Stream<String> rowsOf(String table) {
     return queries.queryForList("SELECT * FROM " + table + " ORDER BY 1, 2").stream()
-        .map(
-            row ->
-                row.values().stream().map(String::valueOf).collect(joining(" ", table + " ", "")));
+        .map(row ->
+            row.values().stream().map(String::valueOf).collect(joining(" ", table + " ", "")));
   }
 }

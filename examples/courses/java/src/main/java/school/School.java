@@ -68,36 +68,37 @@ class School {
   }
 
   void book(String name, String student, Instant due) {
-    client.decide(
-        decision -> {
-          Course course = decision.load(courses, name);
-          if (course.students().contains(student)) {
-            return;
-          }
-          if (course.seats() == null || course.students().size() >= course.seats()) {
-            throw new Refused(name + " has no free seat");
-          }
-          if (decision.load(students, student) >= COURSES_MAX) {
-            throw new Refused(student + " has " + COURSES_MAX + " courses");
-          }
-          decision.append(courses, name, new Booked(student, due));
-          decision.append(students, student, new Enrolled(name));
-        });
+    client.decide(decision -> {
+      Course course = decision.load(courses, name);
+      if (course.students().contains(student)) {
+        return;
+      }
+      if (course.seats() == null || course.students().size() >= course.seats()) {
+        throw new Refused(name + " has no free seat");
+      }
+      if (decision.load(students, student) >= COURSES_MAX) {
+        throw new Refused(student + " has " + COURSES_MAX + " courses");
+      }
+      decision.append(courses, name, new Booked(student, due));
+      decision.append(students, student, new Enrolled(name));
+    });
   }
 
   void release(String name, String student, Instant due) {
-    client.decide(
-        decision -> {
-          // The student may have paid meanwhile, or booked again with another due time.
-          if (due.equals(decision.load(courses, name).unpaid().get(student))) {
-            decision.append(courses, name, new Released(student));
-            decision.append(students, student, new Withdrawn(name));
-          }
-        });
+    client.decide(decision -> {
+      // The student may have paid meanwhile, or booked again with another due time.
+      if (due.equals(decision.load(courses, name).unpaid().get(student))) {
+        decision.append(courses, name, new Released(student));
+        decision.append(students, student, new Withdrawn(name));
+      }
+    });
   }
 
   private static int countCourses(int count, Event event) {
-    Object data = event.data();
-    return count + (data instanceof Enrolled ? 1 : data instanceof Withdrawn ? -1 : 0);
+    return switch (event.data()) {
+      case Enrolled _ -> count + 1;
+      case Withdrawn _ -> count - 1;
+      case null, default -> count;
+    };
   }
 }

@@ -3,6 +3,7 @@ package school;
 import io.quipu.client.Client;
 import io.quipu.client.Handler;
 import io.quipu.client.Subscription;
+import java.time.Instant;
 import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletionService;
@@ -18,14 +19,14 @@ import school.SchoolEvent.Overdue;
 /** Runs the projection and the handler, until one fails or the application ends. */
 @Component
 class Workers implements DisposableBean {
-  private final ExecutorService threads = Executors.newCachedThreadPool();
+  private final ExecutorService threads = Executors.newVirtualThreadPerTaskExecutor();
   private final List<Callable<Void>> work;
 
   Workers(Client client, School school, ReadModel model) {
     Handler release =
         event -> {
-          if (event.data() instanceof Overdue it) {
-            school.release(it.course(), it.student(), it.due());
+          if (event.data() instanceof Overdue(String course, String student, Instant due)) {
+            school.release(course, student, due);
           }
         };
     work =

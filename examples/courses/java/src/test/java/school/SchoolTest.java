@@ -41,9 +41,11 @@ class SchoolTest {
     for (String student : "abcdefghij".split("")) {
       bookings.add(Executors.callable(() -> school.book("math", student, DUE)));
     }
-    Executors.newCachedThreadPool().invokeAll(bookings);
+    try (var threads = Executors.newVirtualThreadPerTaskExecutor()) {
+      threads.invokeAll(bookings);
+    }
     model.projection.catchUp();
-    assertEquals("courses math 0 49.90", model.rows().get(0));
+    assertEquals("courses math 0 49.90", model.rows().getFirst());
   }
 
   @Test

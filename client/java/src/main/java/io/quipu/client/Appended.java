@@ -1,7 +1,7 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.util.List;
+import tools.jackson.databind.JsonNode;
 
 /**
  * The result of an append.

@@ -22,7 +22,7 @@ final class Backoff {
   static void sleep(long millis) {
     try {
       Thread.sleep(millis);
-    } catch (InterruptedException interrupt) {
+    } catch (InterruptedException _) {
       throw cancelled();
     }
   }

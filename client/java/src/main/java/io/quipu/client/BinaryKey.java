@@ -2,10 +2,10 @@ package io.quipu.client;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.util.Arrays;
 import java.util.Base64;
 import java.util.HexFormat;
+import tools.jackson.databind.JsonNode;
 
 /** A key of any bytes. Calls take it in place of a String. */
 public final class BinaryKey implements CharSequence {
@@ -61,9 +61,9 @@ public final class BinaryKey implements CharSequence {
 
   /** The key of an answer: a String if it is UTF-8, and null if there is none. */
   static CharSequence in(JsonNode json) {
-    String encoded = json.path("key_base64").textValue();
+    String encoded = json.path("key_base64").stringValue(null);
     return encoded == null
-        ? json.path("key").textValue()
+        ? json.path("key").stringValue(null)
         : new BinaryKey(Base64.getDecoder().decode(encoded));
   }
 

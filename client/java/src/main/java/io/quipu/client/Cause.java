@@ -1,15 +1,15 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /** Links the events that this thread appends to another event, or to the id of a request. */
 public final class Cause {
-  private static final ThreadLocal<Map<String, String>> CURRENT = new ThreadLocal<>();
+  private static final ScopedValue<Map<String, String>> CURRENT = ScopedValue.newInstance();
 
   private final Map<String, String> attributes = new HashMap<>();
 
@@ -32,7 +32,7 @@ public final class Cause {
 
   /** Runs work whose events have this cause. A handler's events have its event without that. */
   public void run(Runnable work) {
-    around(work::run);
+    ScopedValue.where(CURRENT, attributes).run(work);
   }
 
   interface Work<E extends Exception> {
@@ -40,24 +40,22 @@ public final class Cause {
   }
 
   <E extends Exception> void around(Work<E> work) throws E {
-    Map<String, String> outer = CURRENT.get();
-    CURRENT.set(attributes);
-    try {
-      work.run();
-    } finally {
-      CURRENT.set(outer);
-    }
+    ScopedValue.where(CURRENT, attributes)
+        .call(() -> {
+          work.run();
+          return null;
+        });
   }
 
   /** The attributes of a cause, or of this thread's if it is null. */
   static Map<String, String> attributesOf(Cause own) {
-    return own != null ? own.attributes : Objects.requireNonNullElse(CURRENT.get(), Map.of());
+    return own != null ? own.attributes : CURRENT.orElse(Map.of());
   }
 
   /** Gives the events of one command the same correlation, unless they have one. */
   static void correlate(List<ObjectNode> events) {
     if (events.size() > 1) {
-      JsonNode first = events.get(0);
+      JsonNode first = events.getFirst();
       JsonNode id = first.has("correlationid") ? first.get("correlationid") : first.get("id");
       for (ObjectNode event : events) {
         if (id != null && !event.has("traceparent")) {

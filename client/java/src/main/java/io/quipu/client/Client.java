@@ -1,8 +1,5 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ArrayNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CancellationException;
@@ -11,6 +8,9 @@ import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.function.Function;
 import java.util.stream.Stream;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ArrayNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /**
  * A client of a cluster. Threads may share it. It retries a call on the next node, and a retried
@@ -19,7 +19,7 @@ import java.util.stream.Stream;
  * <p>An interrupt ends any call with a {@link CancellationException}; an append may then have
  * happened.
  */
-public final class Client {
+public final class Client implements AutoCloseable {
   final Session session;
 
   Client(Session session) {
@@ -99,11 +99,10 @@ public final class Client {
    * aggregate that it has loaded changes meanwhile, the command is called again.
    */
   public void decide(Consumer<Decision> command) {
-    decideAndGet(
-        decision -> {
-          command.accept(decision);
-          return null;
-        });
+    decideAndGet(decision -> {
+      command.accept(decision);
+      return null;
+    });
   }
 
   /** Like {@link #decide}, and returns the command's result. */
@@ -158,7 +157,7 @@ public final class Client {
         cursor -> session.send(new Call("GET", "topics/%s/keys", topic).query("cursor", cursor));
     return Pages.stream(
         page.apply(null),
-        last -> last.hasNonNull("cursor") ? page.apply(last.get("cursor").asText()) : null,
+        last -> last.hasNonNull("cursor") ? page.apply(last.get("cursor").asString()) : null,
         it -> Json.list(it.path("keys"), key -> versioned(BinaryKey.in(key), key)));
   }
 
@@ -200,6 +199,15 @@ public final class Client {
    */
   public void process(Subscription subscription, BooleanSupplier stop, Handler handler) {
     new Processor(new Member(session, subscription), stop, handler).run();
+  }
+
+  /**
+   * Waits for the requests that are under way, and closes the connections. Any further request,
+   * also a retry, throws an {@link IllegalStateException}.
+   */
+  @Override
+  public void close() {
+    session.close();
   }
 
   List<ObjectNode> encode(List<?> events) {

@@ -58,7 +58,7 @@ public final class ClientCredentials implements Callable<String> {
     }
     int status = response.statusCode();
     if (status == 200) {
-      return Json.parse(response.body()).required("access_token").asText();
+      return Json.parse(response.body()).required("access_token").asString();
     }
     String said =
         "%s answers %s: %.300s"

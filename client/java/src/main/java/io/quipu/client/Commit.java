@@ -1,6 +1,6 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.node.ObjectNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /** Stands for the event that a consumer is handling. {@link Client#appendAtomic} commits it. */
 public final class Commit {

@@ -130,10 +130,9 @@ final class CursorTable implements AutoCloseable {
     // A library such as Spring wraps the driver's exception.
     return Stream.iterate(error, Objects::nonNull, Throwable::getCause)
         .limit(10)
-        .anyMatch(
-            it ->
-                it instanceof SQLException cause
-                    && says(cause, "[SQLITE_BUSY", POSTGRESQL_CONFLICTS.toArray(String[]::new)));
+        .anyMatch(it ->
+            it instanceof SQLException cause
+                && says(cause, "[SQLITE_BUSY", POSTGRESQL_CONFLICTS.toArray(String[]::new)));
   }
 
   /** Rolls back first, because a pool keeps the connection open. */
@@ -143,7 +142,7 @@ final class CursorTable implements AutoCloseable {
       if (!connection.getAutoCommit()) {
         connection.rollback();
       }
-    } catch (SQLException expected) {
+    } catch (SQLException _) {
       // A broken connection has lost its transaction.
     }
   }

@@ -3,9 +3,6 @@ package io.quipu.client;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import com.fasterxml.jackson.annotation.JsonProperty;
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ArrayNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Map;
@@ -14,6 +11,9 @@ import java.util.Set;
 import java.util.StringJoiner;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.Stream;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ArrayNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /** A member's calls for its dead letters. The nodes keep the letters, and decide what follows. */
 final class DeadLetters {
@@ -41,8 +41,8 @@ final class DeadLetters {
   record Sequence(
       int partition, String key, @JsonProperty("key_base64") String keyBase64, long offset) {
     static Sequence of(JsonNode event) {
-      String key = event.path("key").textValue();
-      String binary = event.path("key_base64").textValue();
+      String key = event.path("key").stringValue(null);
+      String binary = event.path("key_base64").stringValue(null);
       long offset = key == null && binary == null ? event.path("offset").asLong() : 0;
       return new Sequence(event.path("partition").asInt(), key, binary, offset);
     }
@@ -74,7 +74,7 @@ final class DeadLetters {
     ObjectNode query = inOrder().put("due", due).set("partitions", positions);
     List<Sequence> found = new ArrayList<>();
     for (boolean more = !positions.isEmpty(); more; ) {
-      query.putPOJO("after", found.isEmpty() ? null : found.get(found.size() - 1));
+      query.putPOJO("after", found.isEmpty() ? null : found.getLast());
       JsonNode page = call("sequences", query);
       found.addAll(Json.list(page.path("sequences"), Sequence::of));
       more = page.path("more").asBoolean();
@@ -109,7 +109,7 @@ final class DeadLetters {
     String text = new String(cut(error, ERROR_CHARACTERS_MAX).getBytes(UTF_8), UTF_8);
     result.putObject("failure").put("attempts", attempts).put("error", text);
     held.add(Sequence.of(event));
-    String letter = callAbout(List.of(event), "result", result).path("origin").textValue();
+    String letter = callAbout(List.of(event), "result", result).path("origin").stringValue(null);
     if (letter != null) {
       member.session.onWarning.accept(letter + " is a dead letter: " + text);
     }
@@ -120,13 +120,12 @@ final class DeadLetters {
     StringJoiner lines = new StringJoiner("\n");
     Stream.iterate(error, Objects::nonNull, Throwable::getCause)
         .limit(1 + CAUSES_MAX)
-        .forEach(
-            it -> {
-              lines.add((it == error ? "" : "caused by ") + cut(it, MESSAGE_CHARACTERS_MAX));
-              Stream.of(it.getStackTrace())
-                  .takeWhile(frame -> !frame.getClassName().equals(Workers.class.getName()))
-                  .forEach(frame -> lines.add("    at " + frame));
-            });
+        .forEach(it -> {
+          lines.add((it == error ? "" : "caused by ") + cut(it, MESSAGE_CHARACTERS_MAX));
+          Stream.of(it.getStackTrace())
+              .takeWhile(frame -> !frame.getClassName().equals(Workers.class.getName()))
+              .forEach(frame -> lines.add("    at " + frame));
+        });
     return lines.toString();
   }
 
@@ -152,7 +151,7 @@ final class DeadLetters {
       if (!error.isGone() || events.isEmpty()) {
         throw error;
       }
-      return call(name, body.set("event", events.get(0)));
+      return call(name, body.set("event", events.getFirst()));
     }
   }
 

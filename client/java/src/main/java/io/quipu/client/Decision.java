@@ -1,6 +1,5 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.ArrayList;
 import java.util.Collection;
 import java.util.Collections;
@@ -13,6 +12,7 @@ import java.util.Map;
 import java.util.Set;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
+import tools.jackson.databind.node.ObjectNode;
 
 /** What a command of {@link Client#decide} has loaded, and wants to append. For one thread. */
 public final class Decision {
@@ -51,7 +51,7 @@ public final class Decision {
     if (!events.isEmpty()) {
       List<ObjectNode> encoded = client.encode(events);
       Change change =
-          changes.computeIfAbsent(place, it -> new Change(repository, new ArrayList<>()));
+          changes.computeIfAbsent(place, _ -> new Change(repository, new ArrayList<>()));
       change.events().addAll(encoded);
     }
   }

@@ -1,12 +1,12 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Instant;
 import java.time.OffsetDateTime;
 import java.time.format.DateTimeParseException;
 import java.util.Base64;
 import java.util.LinkedHashMap;
 import java.util.Map;
+import tools.jackson.databind.JsonNode;
 
 /** An event that was read. Records of other clients may lack any attribute, which is then null. */
 public final class Event {
@@ -113,9 +113,9 @@ public final class Event {
   /** Each value is a String, a byte[] or null. An extension is under {@code ce_NAME}. */
   public Map<String, Object> headers() {
     Map<String, Object> headers = new LinkedHashMap<>();
-    json.path("headers").forEachEntry((name, value) -> headers.put(name, value.textValue()));
+    json.path("headers").forEachEntry((name, value) -> headers.put(name, value.stringValue(null)));
     json.path("headers_base64")
-        .forEachEntry((name, it) -> headers.put(name, Base64.getDecoder().decode(it.asText())));
+        .forEachEntry((name, it) -> headers.put(name, Base64.getDecoder().decode(it.asString())));
     return headers;
   }
 
@@ -130,17 +130,17 @@ public final class Event {
   }
 
   static String placeOf(JsonNode json) {
-    return json.path("topic").asText() + "/" + json.path("partition") + ":" + json.path("offset");
+    return json.path("topic").asString() + "/" + json.path("partition") + ":" + json.path("offset");
   }
 
   private String text(String name) {
-    return json.path(name).textValue();
+    return json.path(name).stringValue(null);
   }
 
   private Instant instant(String name) {
     try {
-      return OffsetDateTime.parse(json.path(name).asText()).toInstant();
-    } catch (DateTimeParseException noTime) {
+      return OffsetDateTime.parse(json.path(name).asString()).toInstant();
+    } catch (DateTimeParseException _) {
       return null;
     }
   }

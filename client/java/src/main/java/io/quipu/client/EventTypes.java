@@ -1,14 +1,13 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.core.JsonProcessingException;
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /** The application's classes of events, and the upcasts of their older shapes. Immutable. */
 public final class EventTypes {
@@ -45,7 +44,7 @@ public final class EventTypes {
       return Json.MAPPER.valueToTree(event);
     }
     ObjectNode json = (event instanceof NewEvent it ? it : NewEvent.of(event)).toCloudEvent();
-    String type = json.get("type").asText();
+    String type = json.get("type").asString();
     if (!(event instanceof NewEvent)) {
       typeOf(event.getClass());
     }
@@ -60,7 +59,7 @@ public final class EventTypes {
   }
 
   Event decode(JsonNode json) {
-    String type = json.path("type").textValue();
+    String type = json.path("type").stringValue(null);
     if (!classes.containsKey(type)) {
       return new Event(json, null);
     }
@@ -68,13 +67,13 @@ public final class EventTypes {
     List<UnaryOperator<ObjectNode>> all = upcastsOf(type);
     JsonNode data = json.path("data");
     try {
-      int shape = Integer.parseInt(json.path("headers").path("ce_" + SHAPE).asText("1"));
+      int shape = Integer.parseInt(json.path("headers").path("ce_" + SHAPE).asString("1"));
       if (shape < 1 || shape > all.size() + 1) {
         throw new IllegalArgumentException(
             "it has shape " + shape + ", and this program " + (all.size() + 1));
       }
       for (UnaryOperator<ObjectNode> upcast : all.subList(shape - 1, all.size())) {
-        data = upcast.apply(data.deepCopy());
+        data = upcast.apply((ObjectNode) data.deepCopy());
       }
     } catch (RuntimeException error) {
       throw new ShapeException(place, error);
@@ -89,7 +88,7 @@ public final class EventTypes {
   static <T> T convert(String place, JsonNode data, Class<T> kind) {
     try {
       return Objects.requireNonNull(Json.MAPPER.treeToValue(data, kind), "it has no JSON");
-    } catch (JsonProcessingException | RuntimeException error) {
+    } catch (RuntimeException error) {
       throw new ShapeException(place, error);
     }
   }
@@ -117,6 +116,9 @@ public final class EventTypes {
     if (kind.isSealed()) {
       Stream.of(kind.getPermittedSubclasses()).forEach(it -> collect(it, classes));
       return;
+    }
+    if (kind.isInterface() && !kind.isAnnotationPresent(EventType.class)) {
+      throw new IllegalArgumentException(kind + " is not sealed; in Kotlin, set jvmTarget to 25");
     }
     Class<?> other = classes.put(declaredType(kind), kind);
     if (other != null && other != kind) {

@@ -1,7 +1,5 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Collections;
@@ -11,6 +9,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.function.BiConsumer;
 import java.util.function.BooleanSupplier;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /** Handles a group's events one at a time. It commits an event only AFTER it was handled. */
 final class GroupConsumer {
@@ -43,11 +43,10 @@ final class GroupConsumer {
         }
       }
     } finally {
-      member.finish(
-          () -> {
-            commitHandled();
-            member.leave();
-          });
+      member.finish(() -> {
+        commitHandled();
+        member.leave();
+      });
     }
   }
 

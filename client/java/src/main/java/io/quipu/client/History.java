@@ -1,10 +1,10 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ArrayNode;
 import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ArrayNode;
 
 /** The events of one key, as the nodes send them. */
 record History(Session session, String topic, CharSequence key) {
@@ -65,7 +65,7 @@ record History(Session session, String topic, CharSequence key) {
         continue;
       }
       page.path("events").forEach(events::add);
-      token = page.path("load_token").asText(token);
+      token = page.path("load_token").asString(token);
       if (!page.path("more").asBoolean()) {
         return new Stored(events, page.path("version").asLong(), token);
       }

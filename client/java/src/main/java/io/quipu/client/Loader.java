@@ -1,9 +1,9 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.util.List;
 import java.util.function.BiFunction;
 import java.util.function.Supplier;
+import tools.jackson.databind.JsonNode;
 
 /**
  * Turns a key's events into its state.
@@ -95,7 +95,7 @@ final class Loader<S> {
         new Known<>(
             cache.copiesOf(state),
             version,
-            History.Stored.digest(events.get(events.size() - 1)),
+            History.Stored.digest(events.getLast()),
             loaded.topicId(),
             loaded.stored().loadToken(),
             isDue ? version : snapshotVersion);
@@ -117,7 +117,8 @@ final class Loader<S> {
   /** Returns null unless the key still has the events that the state was made from. */
   private History.Stored readAfter(History history, Known<S> base, boolean mayBeStale) {
     History.Stored stored = history.loadIfKept(base.version() - 1, mayBeStale).orElse(null);
-    JsonNode first = stored == null || stored.events().isEmpty() ? null : stored.events().get(0);
+    JsonNode first =
+        stored == null || stored.events().isEmpty() ? null : stored.events().getFirst();
     if (first == null || !History.Stored.digest(first).equals(base.lastEvent())) {
       if (snapshots != null) {
         snapshots.removeIfErased(history.key(), base);

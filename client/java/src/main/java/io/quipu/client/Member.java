@@ -1,7 +1,5 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.time.Duration;
 import java.util.HashMap;
 import java.util.List;
@@ -9,6 +7,8 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.Set;
 import java.util.UUID;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /** The calls of one member of a consumer group. */
 final class Member {
@@ -68,11 +68,11 @@ final class Member {
     try {
       for (JsonNode it :
           session.send(new Call("GET", "groups/%s/offsets", options.group)).path("offsets")) {
-        if (it.path("topic").asText().equals(options.topic)) {
-          found.put(it.path("partition").asInt(), it.path("metadata").textValue());
+        if (it.path("topic").asString().equals(options.topic)) {
+          found.put(it.path("partition").asInt(), it.path("metadata").stringValue(null));
         }
       }
-    } catch (QuipuException.NotFound expected) {
+    } catch (QuipuException.NotFound _) {
       // The group has no commit yet.
     }
     return found;

@@ -1,9 +1,9 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.time.Instant;
 import java.util.Objects;
 import java.util.UUID;
+import tools.jackson.databind.node.ObjectNode;
 
 /** An event to append, with its attributes. Immutable: each method returns a changed copy. */
 public final class NewEvent {

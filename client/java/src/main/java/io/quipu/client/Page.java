@@ -1,8 +1,8 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.util.List;
 import java.util.stream.Collectors;
+import tools.jackson.databind.JsonNode;
 
 /**
  * One answer to a read.
@@ -31,7 +31,7 @@ public record Page(
   static Page of(JsonNode json, EventTypes types) {
     return new Page(
         Json.list(json.path("events"), types::decode),
-        json.path("cursor").asText(),
+        json.path("cursor").asString(),
         json.path("more").asBoolean(),
         json.path("ordered").asBoolean(),
         json.path("complete").asBoolean(true),

@@ -1,8 +1,5 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ArrayNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.Collections;
@@ -11,6 +8,9 @@ import java.util.Map;
 import java.util.Objects;
 import java.util.TreeMap;
 import java.util.function.BooleanSupplier;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ArrayNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /**
  * Keeps a handler's membership and commits; {@link Workers} handle the events.
@@ -102,7 +102,7 @@ final class Processor {
   private Map<Integer, Progress> assignedIn(JsonNode group, Map<Integer, String> metadata) {
     Map<Integer, Progress> assigned = new TreeMap<>();
     for (JsonNode it : group.path("partitions")) {
-      if (it.path("topic").asText().equals(member.options.topic)
+      if (it.path("topic").asString().equals(member.options.topic)
           && it.path("member_id").equals(committer.get("member_id"))
           && it.hasNonNull("committed_offset")) {
         int partition = it.path("partition").asInt();
@@ -142,17 +142,14 @@ final class Processor {
     Map<Integer, Progress.Point> points = new TreeMap<>();
     progress.forEach((at, it) -> it.uncommitted().ifPresent(point -> points.put(at, point)));
     List<ObjectNode> offsets = new ArrayList<>();
-    points.forEach(
-        (at, it) ->
-            offsets.add(
-                member.offset(at, it.offset()).put("metadata", it.metadata()).removeNulls()));
+    points.forEach((at, it) ->
+        offsets.add(member.offset(at, it.offset()).put("metadata", it.metadata()).removeNulls()));
     member.commit(committer, offsets);
-    points.forEach(
-        (at, point) -> {
-          if (progress.get(at).onCommitted(point)) {
-            letters.stuck.remove(at);
-          }
-        });
+    points.forEach((at, point) -> {
+      if (progress.get(at).onCommitted(point)) {
+        letters.stuck.remove(at);
+      }
+    });
   }
 
   private ArrayNode positions() {

@@ -117,17 +117,16 @@ final class Progress {
   private String metadata() {
     Set<Object> seen = new HashSet<>();
     List<Long> offsets = new ArrayList<>();
-    unfinished.forEach(
-        (offset, it) -> {
-          if (offset < finishedEnd && seen.add(it.sequence())) {
-            offsets.add(offset);
-          }
-        });
+    unfinished.forEach((offset, it) -> {
+      if (offset < finishedEnd && seen.add(it.sequence())) {
+        offsets.add(offset);
+      }
+    });
     if (offsets.isEmpty() || topicId == null) {
       return null;
     }
     offsets.add(finishedEnd);
-    StringBuilder text = new StringBuilder(VERSION + " " + topicId + " " + offsets.get(0));
+    StringBuilder text = new StringBuilder(VERSION + " " + topicId + " " + offsets.getFirst());
     for (int at = 1; at < offsets.size() && text.length() < METADATA_CHARACTERS_MAX; at++) {
       text.append(',').append(offsets.get(at) - offsets.get(at - 1));
     }

@@ -210,7 +210,7 @@ public final class Projection {
     while (cursor != null) {
       Page page = read.cursor(cursor).pageSize(1).page(session);
       if (!page.events().isEmpty()) {
-        Event event = page.events().get(0);
+        Event event = page.events().getFirst();
         boolean isLater = token != null && event.position().substring(0, 16).compareTo(token) > 0;
         return isLater ? null : "has not applied " + event.place();
       }

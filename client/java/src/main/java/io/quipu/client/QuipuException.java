@@ -1,7 +1,7 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /** A call failed. The client has already retried where that could help. */
 public class QuipuException extends RuntimeException {
@@ -9,16 +9,16 @@ public class QuipuException extends RuntimeException {
 
   QuipuException(ObjectNode problem) {
     super(
-        problem.path("code").asText()
+        problem.path("code").asString()
             + ": "
-            + problem.path("detail").asText()
+            + problem.path("detail").asString()
             + (isUnknown(problem) ? " (it may have happened)" : ""));
     this.problem = problem;
   }
 
   /** A code of docs/errors.md, NOT_FOUND, UNREACHABLE, BAD_ANSWER or DUPLICATE_ID. */
   public String code() {
-    return problem.path("code").asText();
+    return problem.path("code").asString();
   }
 
   public boolean mayHaveHappened() {
@@ -65,7 +65,7 @@ public class QuipuException extends RuntimeException {
   }
 
   static boolean isUnknown(JsonNode problem) {
-    return problem.path("outcome").asText().equals("unknown");
+    return problem.path("outcome").asString().equals("unknown");
   }
 
   /** The key did not have the expected version. Nothing was appended. */
@@ -80,7 +80,7 @@ public class QuipuException extends RuntimeException {
     }
 
     public String key() {
-      return problem().path("key").asText();
+      return problem().path("key").asString();
     }
   }
 

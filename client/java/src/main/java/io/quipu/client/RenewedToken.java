@@ -1,7 +1,5 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.time.Duration;
 import java.time.Instant;
 import java.util.Base64;
@@ -10,6 +8,9 @@ import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.BooleanSupplier;
+import tools.jackson.core.JacksonException;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /**
  * A login token that is renewed after half of its time, and when a node has refused it. A renewal
@@ -38,9 +39,7 @@ final class RenewedToken {
     if (mayFetch.getAsBoolean()) {
       mayFetch = () -> false;
       fetched = new CompletableFuture<>();
-      Thread thread = new Thread(this::renew, "quipu-token");
-      thread.setDaemon(true);
-      thread.start();
+      Thread.ofVirtual().name("quipu-token").start(this::renew);
     }
     return hasEnded.getAsBoolean() ? fetched : CompletableFuture.completedFuture(token);
   }
@@ -80,7 +79,7 @@ final class RenewedToken {
       JsonNode claims = Json.parse(Base64.getUrlDecoder().decode(token.split("\\.")[1]));
       long start = Math.max(now.getEpochSecond(), claims.path("iat").asLong());
       return Duration.ofSeconds(claims.required("exp").asLong() - start);
-    } catch (IllegalArgumentException | IndexOutOfBoundsException opaque) {
+    } catch (IllegalArgumentException | IndexOutOfBoundsException | JacksonException _) {
       return UNKNOWN_LIFETIME;
     }
   }

@@ -1,7 +1,5 @@
 package io.quipu.client;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import io.quipu.client.Appended.Placed;
 import java.util.HashSet;
 import java.util.List;
@@ -13,6 +11,8 @@ import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import java.util.function.Supplier;
 import java.util.function.UnaryOperator;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /**
  * The aggregates of a topic with {@code keys=indexed}: loads one, decides, and appends if it is
@@ -115,7 +115,7 @@ public final class Repository<S> {
     }
     long version = versionAfter(loaded, appended);
     // An append of only known ids confirms no load.
-    if (!appended.events().get(0).duplicate()) {
+    if (!appended.events().getFirst().duplicate()) {
       folded.keep().run();
     }
     return OptionalLong.of(version);
@@ -143,7 +143,7 @@ public final class Repository<S> {
     for (ObjectNode event : events) {
       if (event.has("id") && !seen.add(List.of(event.path("source"), event.get("id")))) {
         if (client.describeTopic(topic).hasUniqueIds()) {
-          throw new QuipuException.DuplicateId(0, events.size(), event.get("id").asText());
+          throw new QuipuException.DuplicateId(0, events.size(), event.get("id").asString());
         }
         return;
       }
@@ -166,7 +166,8 @@ public final class Repository<S> {
         return;
       }
     }
-    throw new QuipuException.DuplicateId(count - duplicates.size(), count, duplicates.get(0).id());
+    throw new QuipuException.DuplicateId(
+        count - duplicates.size(), count, duplicates.getFirst().id());
   }
 
   static boolean needsAnotherLoad(QuipuException error) {

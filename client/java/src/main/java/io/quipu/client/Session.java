@@ -3,8 +3,6 @@ package io.quipu.client;
 import static io.quipu.client.QuipuException.problemOf;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.net.ConnectException;
 import java.net.http.HttpClient;
 import java.net.http.HttpConnectTimeoutException;
@@ -31,6 +29,8 @@ import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 import java.util.regex.Pattern;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /** Sends calls, and retries them on the next node. Threads share it. */
 final class Session {
@@ -61,6 +61,7 @@ final class Session {
   private final TreeSet<String> tokens = new TreeSet<>();
   private final Deque<Idempotency> idleKeys = new ConcurrentLinkedDeque<>();
   private volatile int node;
+  private volatile boolean isClosed;
 
   private record Idempotency(UUID key, int sequence) {}
 
@@ -106,15 +107,19 @@ final class Session {
     Backoff backoff = new Backoff(PAUSE_MILLIS_MAX);
     boolean isUnknown = false;
     while (true) {
+      if (isClosed) {
+        throw new IllegalStateException(
+            "the client is closed" + (isUnknown ? " (the call may have happened)" : ""));
+      }
       int tried = node;
       String token = token();
       Result result = attemptWithLogin(urls.get(tried), call, token);
       ObjectNode json = result.json();
       if (result.isOk()) {
-        json.path("warnings").forEach(warning -> onWarning.accept(warning.asText()));
+        json.path("warnings").forEach(warning -> onWarning.accept(warning.asString()));
         return json;
       }
-      String detail = json.path("detail").asText();
+      String detail = json.path("detail").asString();
       if (token != null && detail.startsWith(TOKEN_HEADER) && !isLate.getAsBoolean()) {
         // Otherwise one forged token, as from a cookie, would fail all later calls.
         drop(token);
@@ -126,7 +131,7 @@ final class Session {
       boolean isTooOld = isUnknown && detail.contains(LOAD_TOKEN_REFUSED);
       if (!(json.path("retriable").asBoolean() || isTooOld) || isLate.getAsBoolean()) {
         // A node recognises a retry BEFORE it checks the version.
-        isUnknown &= !json.path("code").asText().equals("KEY_VERSION_CONFLICT");
+        isUnknown &= !json.path("code").asString().equals("KEY_VERSION_CONFLICT");
         throw QuipuException.of(json.put("outcome", isUnknown ? "unknown" : "definite"));
       }
       node = (tried + 1) % urls.size();
@@ -161,6 +166,11 @@ final class Session {
     return null;
   }
 
+  void close() {
+    isClosed = true;
+    http.close();
+  }
+
   void warnOf(QuipuException.Unavailable outage) {
     onWarning.accept("waiting for the cluster: " + outage.getMessage());
   }
@@ -188,7 +198,7 @@ final class Session {
       return new Result(false, RenewedToken.problemOf(failure.getCause()));
     }
     Result result = attempt(url, request.header("Authorization", "Bearer " + bearer).build(), time);
-    if (!result.isOk() && result.json().path("code").asText().equals("UNAUTHENTICATED")) {
+    if (!result.isOk() && result.json().path("code").asString().equals("UNAUTHENTICATED")) {
       result.json().put("retriable", login.onRefused(bearer));
     }
     return result;
@@ -219,9 +229,9 @@ final class Session {
   private static <T> T await(CompletableFuture<T> future, Duration time) throws ExecutionException {
     try {
       return future.get(time.toMillis(), TimeUnit.MILLISECONDS);
-    } catch (TimeoutException silence) {
+    } catch (TimeoutException _) {
       throw new ExecutionException(new TimeoutException("no answer in time"));
-    } catch (InterruptedException interrupt) {
+    } catch (InterruptedException _) {
       throw Backoff.cancelled();
     } finally {
       future.cancel(true);

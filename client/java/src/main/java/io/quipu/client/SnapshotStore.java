@@ -2,13 +2,14 @@ package io.quipu.client;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.io.ByteArrayOutputStream;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.UUID;
+import tools.jackson.core.JacksonException;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.node.ObjectNode;
 
 /** Stores states in a topic of their own, under keys that an erasure of their events reaches. */
 final class SnapshotStore<S> {
@@ -43,17 +44,17 @@ final class SnapshotStore<S> {
   Known<S> read(CharSequence key) {
     try {
       List<JsonNode> found = new History(client.session, topic, keyOf(key)).last(1);
-      JsonNode data = found.isEmpty() ? Json.object() : found.get(0).path("data");
-      if (!data.path("code").asText().equals(code)) {
+      JsonNode data = found.isEmpty() ? Json.object() : found.getFirst().path("data");
+      if (!data.path("code").asString().equals(code)) {
         return null;
       }
       // A snapshot's state is used once, so it needs no copy.
       S state = fromJson(data.path("state"));
       long version = data.path("version").asLong();
-      String topicId = data.path("topic_id").textValue();
+      String topicId = data.path("topic_id").stringValue(null);
       return new Known<>(
-          () -> state, version, data.path("last_event").asText(), topicId, null, version);
-    } catch (QuipuException.NotFound | ShapeException unusable) {
+          () -> state, version, data.path("last_event").asString(), topicId, null, version);
+    } catch (QuipuException.NotFound | ShapeException _) {
       return null;
     }
   }
@@ -66,7 +67,7 @@ final class SnapshotStore<S> {
         throw new IllegalArgumentException("the state from JSON does not equal it; use a record");
       }
       return json;
-    } catch (IllegalArgumentException | ShapeException error) {
+    } catch (IllegalArgumentException | JacksonException | ShapeException error) {
       warn(error);
       return null;
     }
@@ -79,7 +80,7 @@ final class SnapshotStore<S> {
     try {
       declare();
       try {
-        client.append(Part.of(topic, event().<JsonNode>set("data", data)).key(keyOf(key)));
+        client.append(Part.of(topic, event().set("data", data)).key(keyOf(key)));
       } finally {
         // AFTER the append, which an erasure may have overtaken.
         removeIfErased(key, known);
@@ -107,7 +108,7 @@ final class SnapshotStore<S> {
         client.append(Part.of(topic, event()).key(key));
         client.erase(topic, key);
       }
-    } catch (QuipuException.Access | QuipuException.NotFound expected) {
+    } catch (QuipuException.Access | QuipuException.NotFound _) {
       // A tombstone needs no permission to delete, but leaves the state until compaction.
     }
   }
@@ -120,7 +121,7 @@ final class SnapshotStore<S> {
     Topic described;
     try {
       described = client.describeTopic(topic);
-    } catch (QuipuException.NotFound missing) {
+    } catch (QuipuException.NotFound _) {
       client.createTopic(topic, Map.of("keys", "indexed", "cleanup.policy", "compact"));
       described = client.describeTopic(topic);
     }

@@ -1,7 +1,7 @@
 package io.quipu.client;
 
 import java.util.LinkedHashMap;
-import java.util.Map;
+import java.util.SequencedMap;
 import java.util.function.Supplier;
 import java.util.function.UnaryOperator;
 
@@ -9,7 +9,7 @@ import java.util.function.UnaryOperator;
 final class StateCache<S> {
   private final int countMax;
   private final UnaryOperator<S> copy;
-  private final Map<BinaryKey, Known<S>> states = new LinkedHashMap<>(16, 0.75f, true);
+  private final SequencedMap<BinaryKey, Known<S>> states = new LinkedHashMap<>(16, 0.75f, true);
 
   StateCache(int countMax, UnaryOperator<S> copy) {
     if (countMax < 0) {
@@ -40,7 +40,7 @@ final class StateCache<S> {
   synchronized void put(CharSequence key, Known<S> known) {
     states.put(BinaryKey.of(key), known);
     if (states.size() > countMax) {
-      states.remove(states.keySet().iterator().next());
+      states.pollFirstEntry();
     }
   }
 

@@ -1,7 +1,6 @@
 package io.quipu.client;
 
 import com.fasterxml.jackson.annotation.JsonProperty;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import java.math.BigInteger;
 import java.util.List;
 import java.util.Map;
@@ -9,6 +8,7 @@ import java.util.Set;
 import java.util.StringJoiner;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
+import tools.jackson.databind.node.ObjectNode;
 
 /**
  * A topic's description.
@@ -83,14 +83,13 @@ public record Topic(
       return;
     }
     StringJoiner differences = new StringJoiner(", ");
-    settings.forEach(
-        (setting, wanted) -> {
-          // A setting that the description lacks may need a permission.
-          String actual = topic.settings.getOrDefault(setting, wanted);
-          if (!wanted.isEmpty() && !normal(actual).equals(normal(wanted))) {
-            differences.add(setting + "=" + actual + " instead of " + wanted);
-          }
-        });
+    settings.forEach((setting, wanted) -> {
+      // A setting that the description lacks may need a permission.
+      String actual = topic.settings.getOrDefault(setting, wanted);
+      if (!wanted.isEmpty() && !normal(actual).equals(normal(wanted))) {
+        differences.add(setting + "=" + actual + " instead of " + wanted);
+      }
+    });
     if (partitions != null && partitions != topic.partitions) {
       differences.add("partitions=" + topic.partitions + " instead of " + partitions);
     }

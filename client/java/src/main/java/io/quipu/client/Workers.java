@@ -2,7 +2,6 @@ package io.quipu.client;
 
 import static java.util.stream.Collectors.joining;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import io.quipu.client.DeadLetters.Sequence;
 import java.util.ArrayDeque;
 import java.util.Collection;
@@ -20,6 +19,7 @@ import java.util.concurrent.atomic.AtomicReference;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReadWriteLock;
 import java.util.concurrent.locks.ReentrantReadWriteLock;
+import tools.jackson.databind.JsonNode;
 
 /**
  * The threads of one assignment: one reads its partitions, and the others handle their events.
@@ -46,7 +46,8 @@ final class Workers {
   private final Map<Integer, Progress> progress;
   private final Handler handler;
   private final ScheduledThreadPoolExecutor pool;
-  private final Thread reader = new Thread(() -> guarded(this::read), "quipu-reader");
+  private final Thread reader =
+      Thread.ofVirtual().name("quipu-reader").unstarted(() -> guarded(this::read));
 
   /** Guarded by this object. */
   private final Map<Sequence, Deque<JsonNode>> queues = new HashMap<>();
@@ -70,6 +71,7 @@ final class Workers {
     this.letters = letters;
     this.progress = progress;
     this.handler = handler;
+    // Not virtual threads: handlers that only compute would keep all others from running.
     pool =
         new ScheduledThreadPoolExecutor(
             member.options.atOnce,
@@ -108,7 +110,7 @@ final class Workers {
       try {
         reader.join();
         pool.awaitTermination(1, TimeUnit.DAYS);
-      } catch (InterruptedException interrupt) {
+      } catch (InterruptedException _) {
         wasInterrupted = true;
       }
     }
@@ -118,11 +120,10 @@ final class Workers {
   }
 
   void throwFailure() {
-    if (failure.get() instanceof Error error) {
-      throw error;
-    }
-    if (failure.get() instanceof RuntimeException error) {
-      throw error;
+    switch (failure.get()) {
+      case Error error -> throw error;
+      case RuntimeException error -> throw error;
+      case null, default -> {}
     }
   }
 
@@ -131,7 +132,7 @@ final class Workers {
     Read read = Read.of(letters.topic.name()).partitions(partitions).where(member.options.where);
     // A cursor is the topic's number, and each partition with its offset.
     JsonNode page = member.session.send(read.from("latest").pageSize(1).call());
-    String number = page.path("cursor").asText().split("_")[0];
+    String number = page.path("cursor").asString().split("_")[0];
     String id = Topic.describe(member.session, letters.topic.name()).id();
     while (Objects.equals(id, letters.topic.id())) {
       Collection<Progress> all = progress.values();
@@ -143,7 +144,7 @@ final class Workers {
       StringBuilder cursor = new StringBuilder(number);
       progress.forEach((at, it) -> cursor.append("_" + at + "." + it.position()));
       page = member.session.send(read.cursor(cursor.toString()).waitFor(Session.LONG_POLL).call());
-      String[] next = page.path("cursor").asText().split("[_.]");
+      String[] next = page.path("cursor").asString().split("[_.]");
       if (!next[0].equals(number)) {
         break;
       }
@@ -157,7 +158,8 @@ final class Workers {
 
   private synchronized void enqueue(JsonNode event) {
     Sequence sequence = Sequence.of(event);
-    int size = event.path("data").toString().length() + event.path("data_base64").asText().length();
+    int size =
+        event.path("data").toString().length() + event.path("data_base64").asString().length();
     if (progress.get(sequence.partition()).add(event.path("offset").asLong(), sequence, size)) {
       wake(sequence).add(event);
     }
@@ -179,7 +181,7 @@ final class Workers {
     int stored = step.path("stored").asInt();
     finish(sequence, stored);
     JsonNode letter = step.path("letter");
-    switch (step.path("action").asText()) {
+    switch (step.path("action").asString()) {
       case "event" -> attempt(new Job(sequence, events.get(stored), letter, true), 1);
       case "letter" -> attempt(new Job(sequence, letter.get("event"), letter, false), 1);
       default -> continueIfQueued(sequence);
@@ -250,7 +252,7 @@ final class Workers {
 
   /** Gives a failed event a letter, or removes the letter of one that has succeeded. */
   private void settle(Job job, int failures, String error) {
-    String origin = job.letter().path("origin").textValue();
+    String origin = job.letter().path("origin").stringValue(null);
     if (failures > 0) {
       letters.fail(job.event(), origin, failures + job.letter().path("attempts").asInt(), error);
     } else if (origin != null) {

@@ -4,7 +4,6 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import io.quipu.client.junit.QuipuNode;
 import java.util.ArrayList;
 import java.util.List;
@@ -12,9 +11,12 @@ import java.util.Map;
 import java.util.UUID;
 import java.util.concurrent.CancellationException;
 import java.util.function.Consumer;
+import java.util.stream.Stream;
+import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
+import tools.jackson.databind.JsonNode;
 
 /** What the shared scenes can't ask of a driver: commands that meet a change while they run. */
 class CommandsTest {
@@ -23,12 +25,17 @@ class CommandsTest {
   private final Client client = NODE.client().build();
   private final String topic = "t-" + UUID.randomUUID();
   private final Repository<Integer> values =
-      new Repository<>(client, topic, () -> 0, (old, event) -> event.data(Integer.class));
+      new Repository<>(client, topic, () -> 0, (_, event) -> event.data(Integer.class));
   private final List<Integer> seen = new ArrayList<>();
 
   @BeforeEach
   void createTopic() {
     createWith(1);
+  }
+
+  @AfterEach
+  void closeClient() {
+    client.close();
   }
 
   @Test
@@ -58,7 +65,7 @@ class CommandsTest {
 
   @Test
   void eventsThatWouldBeLostAreRefused() {
-    assertThrows(IllegalStateException.class, () -> client.decideAndGet(it -> List.of(number(2))));
+    assertThrows(IllegalStateException.class, () -> client.decideAndGet(_ -> List.of(number(2))));
     Decision late = client.decideAndGet(it -> it);
     assertThrows(IllegalStateException.class, () -> late.append(values, "k", number(2)));
     assertThrows(IllegalArgumentException.class, () -> values.load("half " + (char) 0xd800));
@@ -71,7 +78,7 @@ class CommandsTest {
     String effects = topic + "-effects";
     client.createTopic(effects);
     Handler handler =
-        event -> {
+        _ -> {
           caller.interrupt();
           client.append(Part.of(effects, number(2)));
         };
@@ -83,6 +90,12 @@ class CommandsTest {
     assertEquals(
         client.read(Read.of(topic)).map(Event::id).toList(),
         client.read(Read.of(effects)).map(Event::causationId).toList());
+  }
+
+  @Test
+  void closingTheClientEndsItsFollowers() {
+    Stream<Event> events = client.follow(Read.of(topic));
+    assertThrows(IllegalStateException.class, () -> events.forEach(_ -> client.close()));
   }
 
   /** Twice, it replaces the topic by one in which the key has the same version. */

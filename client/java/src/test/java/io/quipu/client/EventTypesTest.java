@@ -5,14 +5,15 @@ import static org.junit.jupiter.api.Assertions.assertEquals;
 import static org.junit.jupiter.api.Assertions.assertThrows;
 import static org.junit.jupiter.api.Assertions.assertTrue;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import java.math.BigDecimal;
 import java.math.BigInteger;
 import java.time.Instant;
+import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.Map;
 import java.util.UUID;
 import org.junit.jupiter.api.Test;
+import tools.jackson.databind.JsonNode;
 
 class EventTypesTest {
   private static final EventTypes TYPES = EventTypes.of(Shop.class);
@@ -37,7 +38,8 @@ class EventTypesTest {
     for (Shop event : List.of(paid, new Closed())) {
       assertEquals(event, TYPES.decode(Json.parse(Json.bytes(TYPES.encode(event)))).data());
     }
-    assertEquals("12345678901234567890.10", TYPES.encode(paid).at("/data/amount").textValue());
+    assertEquals(
+        "12345678901234567890.10", TYPES.encode(paid).at("/data/amount").stringValue(null));
   }
 
   @Test
@@ -64,6 +66,15 @@ class EventTypesTest {
     assertThrows(IllegalArgumentException.class, () -> TYPES.encode(new Shut()));
     assertThrows(IllegalArgumentException.class, () -> TYPES.encode("text"));
     assertThrows(IllegalArgumentException.class, () -> EventTypes.of(Shop.class, Shut.class));
+    Exception open = assertThrows(IllegalArgumentException.class, () -> EventTypes.of(List.class));
+    assertTrue(open.getMessage().contains("is not sealed"));
+  }
+
+  @Test
+  void enumsAreStoredByName() {
+    JsonNode json = TYPES.encode(NewEvent.of("unit", ChronoUnit.HALF_DAYS));
+    assertEquals("HALF_DAYS", json.get("data").stringValue());
+    assertEquals(ChronoUnit.HALF_DAYS, TYPES.decode(json).data(ChronoUnit.class));
   }
 
   @Test

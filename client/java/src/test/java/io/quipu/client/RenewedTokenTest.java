@@ -31,6 +31,7 @@ class RenewedTokenTest {
     assertEquals(20, RenewedToken.lifetimeOf(token, Instant.EPOCH).toSeconds());
     assertEquals(5, RenewedToken.lifetimeOf(token, Instant.ofEpochSecond(1015)).toSeconds());
     assertEquals(120, RenewedToken.lifetimeOf("opaque", Instant.EPOCH).toSeconds());
+    assertEquals(120, RenewedToken.lifetimeOf("e30.e30.s", Instant.EPOCH).toSeconds());
   }
 
   @Test

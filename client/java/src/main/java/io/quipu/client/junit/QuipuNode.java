@@ -2,8 +2,6 @@ package io.quipu.client.junit;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
 import io.quipu.client.Client;
 import io.quipu.client.ClientBuilder;
 import java.io.IOException;
@@ -19,6 +17,8 @@ import org.junit.jupiter.api.extension.AfterEachCallback;
 import org.junit.jupiter.api.extension.BeforeAllCallback;
 import org.junit.jupiter.api.extension.BeforeEachCallback;
 import org.junit.jupiter.api.extension.ExtensionContext;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
 
 /**
  * A JUnit extension that gives each test an empty node: a process of {@code quipud --dev} on free
@@ -83,7 +83,7 @@ public final class QuipuNode
     if (addresses == null) {
       throw new IllegalStateException("the node runs only from @BeforeEach on; is it registered?");
     }
-    return addresses.path(protocol).asText();
+    return addresses.path(protocol).asString();
   }
 
   private void start() throws IOException {

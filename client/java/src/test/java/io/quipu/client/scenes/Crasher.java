@@ -8,7 +8,7 @@ import io.quipu.client.Subscription;
 public final class Crasher {
   private Crasher() {}
 
-  public static void main(String[] arguments) {
+  static void main(String[] arguments) {
     String pid = String.valueOf(ProcessHandle.current().pid());
     Handler handler =
         event -> {

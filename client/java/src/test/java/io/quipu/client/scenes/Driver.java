@@ -2,9 +2,6 @@ package io.quipu.client.scenes;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
-import com.fasterxml.jackson.databind.node.ObjectNode;
 import io.quipu.client.Client;
 import io.quipu.client.ClientBuilder;
 import io.quipu.client.Commit;
@@ -33,6 +30,9 @@ import java.util.function.BiConsumer;
 import java.util.function.BiFunction;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
+import tools.jackson.databind.node.ObjectNode;
 
 /**
  * Lets the scenes in client/scenes use this client: reads calls as JSON lines, and prints results.
@@ -56,19 +56,18 @@ public final class Driver {
 
   private Driver(String urls, JsonNode options) {
     ClientBuilder builder = Client.builder().urls(urls).onWarning(warnings::add);
-    options.forEachEntry(
-        (name, it) -> {
-          switch (name) {
-            case "authority" -> builder.authority(Path.of(it.asText()));
-            case "timeout" -> builder.timeout(seconds(it));
-            case "token" -> builder.token(it.asText());
-            default -> builder.password(options.get("user").asText(), text(options, "password"));
-          }
-        });
+    options.forEachEntry((name, it) -> {
+      switch (name) {
+        case "authority" -> builder.authority(Path.of(it.asString()));
+        case "timeout" -> builder.timeout(seconds(it));
+        case "token" -> builder.token(it.asString());
+        default -> builder.password(options.get("user").asString(), text(options, "password"));
+      }
+    });
     client = builder.build();
   }
 
-  public static void main(String[] arguments) throws IOException {
+  static void main(String[] arguments) {
     Driver driver = new Driver(arguments[0], JSON.readTree(arguments[1]));
     PrintStream out = new PrintStream(System.out, true, UTF_8);
     for (Scanner lines = new Scanner(System.in, UTF_8); lines.hasNextLine(); ) {
@@ -85,7 +84,7 @@ public final class Driver {
   }
 
   private Object call(String name, JsonNode args, JsonNode options) {
-    String first = args.path(0).asText();
+    String first = args.path(0).asString("");
     CharSequence key = Values.key(args.path(1));
     return switch (name) {
       case "token" -> client.token();
@@ -112,16 +111,16 @@ public final class Driver {
       case "get" -> Values.of(client.get(first, Values.texts(options.path("topics"))));
       case "trace" -> Values.of(client.trace(first, Values.texts(options.path("topics"))));
       case "consume" ->
-          consume(subscription(first, options), args.get(1).asInt(), args.get(2).asText());
+          consume(subscription(first, options), args.get(1).asInt(), args.get(2).asString());
       case "copy" -> nothing(() -> copy(subscription(first, options), args));
       case "process" -> process(subscription(first, options), args.get(1).asInt(), args.get(2));
       case "execute" ->
-          new Repository<>(client, first, () -> 0, (count, event) -> count + 1)
-              .execute(key, count -> Values.events(args.get(2)));
+          new Repository<>(client, first, () -> 0, (count, _) -> count + 1)
+              .execute(key, _ -> Values.events(args.get(2)));
       case "increment" ->
-          new Repository<>(client, first, () -> 0, (count, event) -> event.data(Integer.class))
+          new Repository<>(client, first, () -> 0, (_, event) -> event.data(Integer.class))
               .execute(key, count -> List.of(NewEvent.of("counted", count + 1)));
-      case "collect" -> collect(lists(first, options), key, args.get(2).asText());
+      case "collect" -> collect(lists(first, options), key, args.get(2).asString());
       case "transfer" -> transfer(args);
       default -> throw new IllegalArgumentException(name);
     };
@@ -129,7 +128,7 @@ public final class Driver {
 
   private void createTopic(String name, JsonNode options) {
     Map<String, String> settings = new TreeMap<>();
-    options.path("settings").forEachEntry((setting, it) -> settings.put(setting, it.asText()));
+    options.path("settings").forEachEntry((setting, it) -> settings.put(setting, it.asString()));
     if (options.has("partitions")) {
       client.createTopic(name, options.get("partitions").asInt(), settings);
     } else {
@@ -142,7 +141,7 @@ public final class Driver {
     untilFailure(
         subscription,
         () -> taken.size() == count,
-        (event, commit) -> {
+        (event, _) -> {
           sleep(then.equals("dawdle") ? 300 : 0);
           taken.add(event);
           if (taken.size() == count && then.equals("fail")) {
@@ -158,7 +157,7 @@ public final class Driver {
         subscription,
         () -> false,
         (event, commit) -> {
-          Part copy = Part.of(args.get(1).asText(), NewEvent.of("copied", event.data()));
+          Part copy = Part.of(args.get(1).asString(), NewEvent.of("copied", event.data()));
           client.appendAtomic(List.of(copy), commit);
           if (left.decrementAndGet() == 0) {
             throw new HandlerException();
@@ -170,7 +169,7 @@ public final class Driver {
       Subscription subscription, BooleanSupplier stop, BiConsumer<Event, Commit> handler) {
     try {
       client.consume(subscription, stop, handler);
-    } catch (HandlerException expected) {
+    } catch (HandlerException _) {
       // The scene has asked for it.
     }
   }
@@ -206,7 +205,7 @@ public final class Driver {
       lists =
           lists.withSnapshots(new Snapshots<>(text(snapshots, "name"), Items.class, every, null));
     }
-    return repositories.merge(topic + options.path("cache") + snapshots, lists, (old, it) -> old);
+    return repositories.merge(topic + options.path("cache") + snapshots, lists, (old, _) -> old);
   }
 
   private Object collect(Repository<Items> lists, CharSequence key, String how) {
@@ -228,21 +227,20 @@ public final class Driver {
 
   private boolean transfer(JsonNode args) {
     BiFunction<Integer, Event, Integer> add = (total, event) -> total + event.data(Integer.class);
-    Repository<Integer> accounts = new Repository<>(client, args.get(0).asText(), () -> 0, add);
-    Repository<Integer> limits = new Repository<>(client, args.get(1).asText(), () -> 0, add);
-    String payer = args.get(2).asText();
-    String payee = args.get(3).asText();
+    Repository<Integer> accounts = new Repository<>(client, args.get(0).asString(), () -> 0, add);
+    Repository<Integer> limits = new Repository<>(client, args.get(1).asString(), () -> 0, add);
+    String payer = args.get(2).asString();
+    String payee = args.get(3).asString();
     int amount = args.get(4).asInt();
-    return client.decideAndGet(
-        it -> {
-          if (it.load(accounts, payer) < amount
-              || it.load(accounts, payee) + amount > it.load(limits, "limit")) {
-            return false;
-          }
-          it.append(accounts, payer, NewEvent.of("paid", -amount));
-          it.append(accounts, payee, NewEvent.of("received", amount));
-          return true;
-        });
+    return client.decideAndGet(it -> {
+      if (it.load(accounts, payer) < amount
+          || it.load(accounts, payee) + amount > it.load(limits, "limit")) {
+        return false;
+      }
+      it.append(accounts, payer, NewEvent.of("paid", -amount));
+      it.append(accounts, payee, NewEvent.of("received", amount));
+      return true;
+    });
   }
 
   private static Read read(JsonNode topics, JsonNode options) {
@@ -261,7 +259,7 @@ public final class Driver {
       JsonNode it = option.getValue();
       subscription =
           switch (option.getKey()) {
-            case "where" -> subscription.where(it.asText());
+            case "where" -> subscription.where(it.asString());
             case "session_timeout" -> subscription.sessionTimeout(seconds(it));
             case "at_once" -> subscription.atOnce(it.asInt());
             case "attempts" -> subscription.attempts(it.asInt());
@@ -274,7 +272,7 @@ public final class Driver {
   }
 
   private static String text(JsonNode json, String name) {
-    return json.path(name).textValue();
+    return json.path(name).stringValue(null);
   }
 
   private static Duration seconds(JsonNode number) {

@@ -23,7 +23,7 @@ public final class Projector {
 
   private Projector() {}
 
-  public static void main(String[] arguments) throws SQLException {
+  static void main(String[] arguments) throws SQLException {
     String database = arguments[1];
     String url = (database.endsWith(".db") ? "jdbc:sqlite:" : "jdbc:") + database;
     Duration timeout = Duration.ofSeconds(3);

@@ -1,6 +1,5 @@
 package io.quipu.client.scenes;
 
-import com.fasterxml.jackson.databind.JsonNode;
 import io.quipu.client.BinaryKey;
 import io.quipu.client.Event;
 import io.quipu.client.NewEvent;
@@ -15,6 +14,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ConcurrentHashMap;
 import java.util.stream.Stream;
+import tools.jackson.databind.JsonNode;
 
 /** Converts between the JSON of the scenes and the client's types. Bytes are {"bytes": HEX}. */
 final class Values {
@@ -24,11 +24,11 @@ final class Values {
   private Values() {}
 
   static CharSequence key(JsonNode json) {
-    return json.has("bytes") ? new BinaryKey(bytes(json)) : json.textValue();
+    return json.has("bytes") ? new BinaryKey(bytes(json)) : json.stringValue(null);
   }
 
   static String[] texts(JsonNode oneOrMany) {
-    return each(oneOrMany).map(JsonNode::asText).toArray(String[]::new);
+    return each(oneOrMany).map(JsonNode::asString).toArray(String[]::new);
   }
 
   static Part part(String topic, JsonNode events, JsonNode options) {
@@ -47,47 +47,48 @@ final class Values {
   }
 
   static Object of(Object value) {
-    if (value instanceof List<?> list) {
-      return list.stream().map(Values::of).toList();
-    }
-    if (value instanceof byte[] bytes) {
-      return of(new BinaryKey(bytes));
-    }
-    if (value instanceof BinaryKey key) {
-      return Map.of("bytes", key.toString());
-    }
-    if (value instanceof Page it) {
-      return fields(
-          "events cursor more ordered complete held_back_by",
-          Arrays.asList(
-              it.events(), it.cursor(), it.more(), it.ordered(), it.complete(), it.heldBackBy()));
-    }
-    if (value instanceof Event it) {
-      SEEN.put(String.valueOf(it.id()), it);
-      return fields(
-          "topic partition offset key version id source type subject time causation_id"
-              + " correlation_id data headers error position appended_at complete_at",
-          Arrays.asList(
-              it.topic(),
-              it.partition(),
-              it.offset(),
-              it.anyKey(),
-              it.version(),
-              it.id(),
-              it.source(),
-              it.type(),
-              it.subject(),
-              it.time(),
-              it.causationId(),
-              it.correlationId(),
-              it.data(),
-              it.headers(),
-              it.error(),
-              it.position(),
-              it.appendedAt(),
-              it.completeAt()));
-    }
-    return value instanceof Instant time ? time.toString() : value;
+    return switch (value) {
+      case List<?> list -> list.stream().map(Values::of).toList();
+      case byte[] bytes -> of(new BinaryKey(bytes));
+      case BinaryKey key -> Map.of("bytes", key.toString());
+      case Instant time -> time.toString();
+      case Page it ->
+          fields(
+              "events cursor more ordered complete held_back_by",
+              Arrays.asList(
+                  it.events(),
+                  it.cursor(),
+                  it.more(),
+                  it.ordered(),
+                  it.complete(),
+                  it.heldBackBy()));
+      case Event it -> {
+        SEEN.put(String.valueOf(it.id()), it);
+        yield fields(
+            "topic partition offset key version id source type subject time causation_id"
+                + " correlation_id data headers error position appended_at complete_at",
+            Arrays.asList(
+                it.topic(),
+                it.partition(),
+                it.offset(),
+                it.anyKey(),
+                it.version(),
+                it.id(),
+                it.source(),
+                it.type(),
+                it.subject(),
+                it.time(),
+                it.causationId(),
+                it.correlationId(),
+                it.data(),
+                it.headers(),
+                it.error(),
+                it.position(),
+                it.appendedAt(),
+                it.completeAt()));
+      }
+      case null, default -> value;
+    };
   }
 
   private static Map<String, Object> fields(String names, List<?> values) {
@@ -98,15 +99,17 @@ final class Values {
 
   private static NewEvent event(JsonNode json) {
     JsonNode data = json.get("data");
-    NewEvent event = NewEvent.of(json.get("type").asText(), data.has("bytes") ? bytes(data) : data);
-    event = json.hasNonNull("id") ? event.id(json.get("id").asText()) : event;
-    event = json.hasNonNull("subject") ? event.subject(json.get("subject").asText()) : event;
-    event = json.hasNonNull("time") ? event.time(Instant.parse(json.get("time").asText())) : event;
+    NewEvent event =
+        NewEvent.of(json.get("type").asString(), data.has("bytes") ? bytes(data) : data);
+    event = json.hasNonNull("id") ? event.id(json.get("id").asString()) : event;
+    event = json.hasNonNull("subject") ? event.subject(json.get("subject").asString()) : event;
+    event =
+        json.hasNonNull("time") ? event.time(Instant.parse(json.get("time").asString())) : event;
     if (json.hasNonNull("caused_by")) {
-      event = event.causedBy(SEEN.get(json.at("/caused_by/id").asText()));
+      event = event.causedBy(SEEN.get(json.at("/caused_by/id").asString()));
     }
     for (Map.Entry<String, JsonNode> it : json.path("extensions").properties()) {
-      event = event.extension(it.getKey(), it.getValue().asText());
+      event = event.extension(it.getKey(), it.getValue().asString());
     }
     return event;
   }
@@ -116,6 +119,6 @@ final class Values {
   }
 
   private static byte[] bytes(JsonNode json) {
-    return HexFormat.of().parseHex(json.get("bytes").asText());
+    return HexFormat.of().parseHex(json.get("bytes").asString());
   }
 }
