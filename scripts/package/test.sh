@@ -50,7 +50,7 @@ test_cargo_install() {
   local clone started=$SECONDS
   clone=$(pwd)
   # Cargo would take our libraries as they were built from an earlier commit.
-  rm -rf "$TARGET_DIR"/cargo-install/debug/.fingerprint/{quipu,node-,local-nodes,base2}*
+  rm -rf "$TARGET_DIR"/cargo-install/debug/build/{quipu,node-,local-nodes,base2}*
   (
     cd "$scratch"
     CARGO_TARGET_DIR=$TARGET_DIR/cargo-install cargo install --locked --debug --force \

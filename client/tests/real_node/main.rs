@@ -18,7 +18,8 @@ use course_booking::School;
 use quipu_client::testing::Node;
 
 fn quipud() -> std::path::PathBuf {
-    std::env::current_exe().unwrap().parent().unwrap().with_file_name("quipud")
+    let test = std::env::current_exe().unwrap();
+    test.ancestors().map(|folder| folder.join("quipud")).find(|file| file.is_file()).unwrap()
 }
 
 async fn start() -> (Node, School) {

@@ -102,7 +102,8 @@ fn dependency_graph(lock: &str) -> BTreeMap<&str, BTreeSet<&str>> {
         // An entry is `"name"` or `"name version"`.
         let names = list.split('"').skip(1).step_by(2);
         let names = names.map(|entry| entry.split(' ').next().unwrap_or(entry));
-        graph.entry(name).or_default().extend(names);
+        // Only builds for WebAssembly have js-sys.
+        graph.entry(name).or_default().extend(names.filter(|name| *name != "js-sys"));
     }
     graph
 }

@@ -119,7 +119,10 @@ async fn stalled_read_streams_lose_their_memory_and_get_overloaded() {
     for _ in 0..3 {
         assert!(client.fetch(0).await.records.unwrap().len() > LARGE_BYTES);
     }
-    let ended = stalled.remove(0).message().await.map(drop).unwrap_err();
+    // tonic reports the cut message, and keeps the node's status in the trailers.
+    assert!(stalled[0].message().await.is_err());
+    let trailers = stalled[0].trailers().await.unwrap().unwrap().into_headers();
+    let ended = tonic::Status::from_header_map(&trailers).unwrap();
     assert_eq!(quipu_proto::error_of_status(&ended).unwrap().code(), ErrorCode::Overloaded);
     node.stop_and_close().await;
 }
