@@ -32,11 +32,13 @@ jobs:
         with: { node-version: 26 }
       - uses: actions/setup-java@v5
         with: { distribution: temurin, java-version: 25 }
+      - uses: stCarolas/setup-maven@v5
+        with: { maven-version: 3.10.3 }
       # It also installs nextest, cargo-deny and grpcurl later.
       - uses: mamba-org/setup-micromamba@v2
         with: { init-shell: none }
       - run: |
-          micromamba create -y -p "$RUNNER_TEMP/tools" -c conda-forge python=3.15 pip maven
+          micromamba create -y -p "$RUNNER_TEMP/tools" -c conda-forge python=3.15 pip
           echo "$RUNNER_TEMP/tools/bin" >>"$GITHUB_PATH"
       - run: bash .ci/run ${{ github.event_name == 'schedule' && '--full' || '' }}
         env:

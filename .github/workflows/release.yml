@@ -15,12 +15,15 @@ jobs:
           persist-credentials: false
       - name: The tag is the version in Cargo.toml
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - uses: actions/setup-node@v6
+        with: { node-version: 26 }
       # On the oldest supported Debian, so that newer ones can run it too.
       - name: Build
         run: >
           docker run --rm --volume "$PWD:/src" --workdir /src
           --env SOURCE_DATE_EPOCH="$(git log -1 --format=%ct)"
-          rust:1.100-bookworm make package
+          --volume "$(dirname "$(command -v node)")/..:/opt/node:ro"
+          rust:1.100-bookworm sh -c 'PATH=/opt/node/bin:$PATH make package'
       - name: Attach
         env:
           GH_TOKEN: ${{ github.token }}

@@ -14,7 +14,6 @@ from cluster import Cluster
 from processes import Failed, last_lines, running
 from software import fetch_jars, installed
 
-# Maven Central has no newer one.
 VERSION = "4.3.1"
 
 DEPENDENCIES = [
