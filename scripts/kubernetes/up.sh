@@ -56,7 +56,9 @@ isolate() {
 start_control_plane() {
   local token etcd=http://127.0.0.1:2379
   openssl req -x509 -newkey rsa:2048 -nodes -keyout key.pem -out ca.pem -days 2 -subj /CN=test \
-    -addext subjectAltName=IP:$HOST 2>/dev/null
+    2>/dev/null
+  openssl req -x509 -CA ca.pem -CAkey key.pem -key key.pem -out api.pem -days 2 -subj /CN=api \
+    -addext subjectAltName=IP:$HOST -addext basicConstraints=CA:FALSE
   token=$(openssl rand -hex 16)
   echo "$token,admin,1,system:masters" >tokens.csv
   {
@@ -69,7 +71,7 @@ start_control_plane() {
     --listen-peer-urls http://127.0.0.1:2380 &>etcd.log &
   # The feature gate is on by default from 1.35. This etcd is too old for the watch cache.
   kube-apiserver --etcd-servers $etcd --bind-address $HOST --advertise-address $HOST \
-    --tls-cert-file ca.pem --tls-private-key-file key.pem --token-auth-file tokens.csv \
+    --tls-cert-file api.pem --tls-private-key-file key.pem --token-auth-file tokens.csv \
     --feature-gates PodTopologyLabelsAdmission=true --watch-cache=false --authorization-mode RBAC \
     --service-account-key-file key.pem --service-account-signing-key-file key.pem \
     --service-account-issuer https://$HOST:6443 --service-cluster-ip-range 10.96.0.0/24 \
