@@ -76,9 +76,10 @@ library_packages() {
   local scratch=$1
   mkdir -p "$scratch/debian"
   echo 'Source: quipu' >"$scratch/debian/control"
-  # The cross compiler has the libraries of another architecture.
-  (cd "$scratch" && DEB_HOST_ARCH=$architecture \
-    dpkg-shlibdeps -O "-l/usr/$machine-linux-gnu/lib" deb/usr/bin/*) |
+  # The cross compiler has the libraries of another architecture. Debian's own come before those
+  # of a newer compiler, which belong to no package.
+  (cd "$scratch" && DEB_HOST_ARCH=$architecture dpkg-shlibdeps -O \
+    "-l/usr/$machine-linux-gnu/lib" "-l/lib/$machine-linux-gnu" deb/usr/bin/*) |
     sed "s/^shlibs:Depends=//; s/:$architecture\|-$architecture-cross//g"
 }
 
