@@ -97,9 +97,10 @@ purge() {
   apt-get purge -q -y quipu >/tmp/log 2>&1 || { tail /tmp/log; fail "apt-get purge"; }
 }
 
-# adduser, which the package needs, stays: apt removes such packages only when it is asked to.
+# The package's dependencies stay: apt removes them only when it is asked to.
 apt-get update -q >/dev/null
-apt-get install -q -y --no-install-recommends adduser >/dev/null 2>&1
+apt-get satisfy -q -y --no-install-recommends "$(dpkg-deb --field /tmp/quipu_*.deb Depends)" \
+  >/dev/null 2>&1
 before=$(files)
 users_before=$(users)
 
