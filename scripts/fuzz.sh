@@ -8,6 +8,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 readonly SEED=${1:-1} RUNS=${2:-20000}
 readonly DIR=${CARGO_TARGET_DIR:-target}/fuzz
+# Cargo cleans only a folder that it has created.
+readonly OPTIONS=(--quiet --locked --manifest-path node/fuzz/Cargo.toml --target-dir "$DIR/cargo")
 
 # For a seed of 0, libFuzzer would pick one itself.
 if [[ $# -gt 2 || ! "$SEED $RUNS" =~ ^[1-9][0-9]{0,8}\ [1-9][0-9]{0,8}$ ]]; then
@@ -57,17 +59,17 @@ END
 
 # Cargo watches the included files by absolute path. With a target folder that another checkout
 # has used, it would miss our changes.
-cargo clean --quiet --locked --manifest-path node/fuzz/Cargo.toml --target-dir "$DIR" -p quipu-fuzz
+cargo clean "${OPTIONS[@]}" -p quipu-fuzz
 
 for source in node/fuzz/fuzz_targets/*.rs; do
   name=$(basename "$source" .rs)
   log=$DIR/$name.log
-  cargo rustc --quiet --locked --manifest-path node/fuzz/Cargo.toml --target-dir "$DIR" \
-    --bin "$name" -- -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=3 \
+  cargo rustc "${OPTIONS[@]}" --bin "$name" -- \
+    -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=3 \
     -Cllvm-args=-sanitizer-coverage-{inline-8bit-counters,pc-table}
   # Reloading depends on the clock and use_cmp on addresses: with them a seed would not repeat.
   # Backtraces are off because the Kafka decoder would take one for each error.
-  if ! RUST_LIB_BACKTRACE=0 "$DIR/debug/$name" -seed="$SEED" -runs="$RUNS" -max_len=1024 \
+  if ! RUST_LIB_BACKTRACE=0 "$DIR/cargo/debug/$name" -seed="$SEED" -runs="$RUNS" -max_len=1024 \
     -timeout=20 -reload=0 -use_cmp=0 -artifact_prefix="$DIR/$name-" "$DIR/corpus/$name" \
     >"$log" 2>&1; then
     grep -av '^#[0-9]' "$log" >&2
