@@ -4,12 +4,14 @@ import enum
 import json
 import sqlite3
 import threading
+from collections import defaultdict
 from contextlib import closing
 from dataclasses import dataclass, field
-from datetime import UTC, date, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta, timezone
 from decimal import Decimal
-from typing import Literal, NewType
+from typing import Literal, NamedTuple, NewType
 from uuid import UUID, uuid4
+from zoneinfo import ZoneInfo
 
 import pydantic
 import pytest
@@ -24,6 +26,7 @@ from cluster import ROOT, run
 
 Name = NewType("Name", str)
 NOON = datetime(2030, 1, 2, 12, tzinfo=UTC)
+BERLIN = ZoneInfo("Europe/Berlin")
 
 
 class Level(enum.StrEnum):
@@ -207,6 +210,55 @@ def test_no_snapshot_drops_an_attribute_that_its_dataclass_does_not_compare():
         with pytest.warns(quipu.QuipuWarning, match="JSON changes the state"):
             loaded = Repository(client, "t", [Seen()], note, snapshots=snapshots).load("k")
         assert loaded.state[0].offsets == [0]
+
+
+@dataclass
+class Loans:
+    due: datetime = NOON
+    days: frozenset[datetime] = frozenset()
+    counts: dict[str, int] = field(default_factory=dict)
+    lists: list[list[int]] = field(default_factory=list)
+    level: str = ""
+    fine: float = 0
+    paid: tuple[Paid, ...] = ()
+
+
+def load_with_snapshot(state):
+    client = Scenario().given({"t/k": [NewEvent("t")]}).client
+    snapshots = Snapshots("v1", every=1)
+    Repository(client, "t", Loans(), lambda *_: state, snapshots=snapshots).load("k")
+    return client
+
+
+@pytest.mark.parametrize(
+    ("state", "reason"),
+    [
+        (Loans(due=NOON.astimezone(BERLIN)), "state.due loses its zone Europe/Berlin"),
+        (Loans(days=frozenset([NOON.astimezone(BERLIN)])), "of state.days loses its zone"),
+        (Loans(counts=defaultdict(int)), "state.counts from defaultdict to dict"),
+        (Loans(level=Level.LOW), "state.level from Level to str"),
+        (Loans(lists=[[1]] * 2), r"state.lists\[1\] is the same object as state.lists\[0\]"),
+    ],
+)
+def test_no_snapshot_has_a_state_that_is_equal_but_evolves_differently(state, reason):
+    with pytest.warns(quipu.QuipuWarning, match=reason):
+        load_with_snapshot(state)
+
+
+def test_a_snapshot_may_have_a_fixed_offset_and_a_frozen_object_twice():
+    state = Loans(NOON.astimezone(timezone(timedelta(hours=2))), paid=(Paid(Decimal(1), "E"),) * 2)
+    assert load_with_snapshot(state).load("t.snapshots", b"t\0v1\0k").version == 1
+
+
+def test_a_named_tuple_is_an_array_and_a_tuple_is_no_key():
+    class Place(NamedTuple):
+        shelf: str
+        since: date
+
+    place = Place("a", NOON.date())
+    assert type(read := from_json(Place, to_json(place))) is Place and read == place
+    with pytest.raises(TypeError, match=r"the key \('a', 1\) has no form in JSON"):
+        to_json({("a", 1): 2})
 
 
 def test_a_snapshot_is_only_for_the_same_evolve_and_for_a_state_that_json_keeps():

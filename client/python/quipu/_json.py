@@ -9,7 +9,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import cache
-from types import NoneType
+from types import GenericAlias, NoneType
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints, is_typeddict
 from uuid import UUID
 
@@ -37,7 +37,7 @@ def to_json(value: Any) -> Any:
         case Decimal() | UUID():
             return str(value)
         case Mapping():
-            return {to_json(name): to_json(item) for name, item in value.items()}
+            return {_name_to_json(name): to_json(item) for name, item in value.items()}
         case list() | tuple():
             return [to_json(item) for item in value]
         case Set():
@@ -78,6 +78,10 @@ def from_json(kind: Any, value: Any, path: str = "data") -> Any:
                 _name(name_kind, name, path): from_json(item_kind, item, f"{path}.{name}")
                 for name, item in value.items()
             }
+    elif hasattr(origin, "_fields"):
+        if isinstance(value, list) and len(value) == len(origin._fields):
+            kinds = tuple(hints_of(origin).get(it, Any) for it in origin._fields)
+            return origin(*from_json(GenericAlias(tuple, kinds), value, path))
     elif origin in (list, Sequence, tuple, set, frozenset, Set):
         if isinstance(value, list):
             is_fixed = origin is tuple and arguments and ... not in arguments
@@ -105,6 +109,12 @@ def _record(kind: Any, value: dict[str, Any], path: str) -> Any:
         return kind(**fields)
     except TypeError as error:
         raise ValueError(f"{path}: {error}") from error
+
+
+def _name_to_json(name: object) -> Any:
+    if isinstance(converted := to_json(name), list | dict):
+        raise TypeError(f"a dict with the key {name!r} has no form in JSON, whose keys are text")
+    return converted
 
 
 def _name(kind: Any, name: str, path: str) -> Any:

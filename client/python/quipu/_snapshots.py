@@ -4,9 +4,10 @@ import hashlib
 import inspect
 import json
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Set
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
+from datetime import datetime
 from typing import Any
 
 from . import _calls
@@ -17,6 +18,8 @@ from ._json import from_json, is_record, to_json
 from ._session import Session, Steps, warn
 
 TYPE = "quipu.snapshot"
+# Raise it when `_check_same` refuses more states, so that their snapshots are ignored.
+CHECKS_VERSION = 2
 
 
 @dataclass(frozen=True)
@@ -55,7 +58,8 @@ class SnapshotStore:
         with suppress(OSError, TypeError):
             source = inspect.getsource(evolve)
         # This notices most changes of the state's meaning, but none in a function that is called.
-        self._code = hashlib.sha256(json.dumps([source, to_json(initial)]).encode()).hexdigest()
+        meaning = json.dumps([CHECKS_VERSION, source, to_json(initial)])
+        self._code = hashlib.sha256(meaning.encode()).hexdigest()
 
     def read(self, key: Key) -> Steps[Known | None]:
         try:
@@ -77,11 +81,7 @@ class SnapshotStore:
             return known
         try:
             state = json.loads(json.dumps(to_json(known.state), allow_nan=False))
-            if not _is_same(from_json(self._type, state, "state"), known.state):
-                raise ValueError(
-                    "JSON changes the state; use a dataclass whose attributes are all arguments "
-                    "of its constructor, or name its `type`"
-                )
+            _check_same(known.state, from_json(self._type, state, "state"), "state", {})
             yield from self._declare()
             data = {"code": self._code, "version": known.version, "state": state}
             data |= {"last_event": known.last_event, "topic_id": known.topic_id}
@@ -132,14 +132,36 @@ class SnapshotStore:
         return b"\0".join(map(key_bytes, (self._origin, self._options.name, key)))
 
 
-def _is_same(one: Any, other: Any) -> bool:
-    """Unlike `==`, also compares the attributes that a dataclass does not compare or declare."""
-    if is_record(one) and one == other:
-        names = {*getattr(one, "__dict__", ()), *getattr(other, "__dict__", ())}
-        names |= set(getattr(one, "__dataclass_fields__", ()))
-        one, other = ({name: getattr(it, name, None) for name in names} for it in (one, other))
-    if isinstance(one, Mapping) and isinstance(other, Mapping):
-        return one.keys() == other.keys() and all(_is_same(one[at], other[at]) for at in one)
-    return bool(one == other) and (
-        not isinstance(one, list | tuple) or all(map(_is_same, one, other, strict=True))
-    )
+def _check_same(own: Any, read: Any, path: str, paths: dict[int, str]) -> None:
+    """Raises unless `evolve` would do the same with both, which `==` does not prove.
+
+    `paths` has the places of the mutable objects that were met so far, by their ids.
+    """
+
+    def refuse(change: str) -> ValueError:
+        return ValueError(f"JSON changes the state: {path} {change}")
+
+    if type(own) is not type(read) and {type(own), type(read)} != {int, float}:
+        kinds = f"{type(own).__name__} to {type(read).__name__}"
+        raise refuse(f"from {kinds}; use the class of its annotation, or name the state's `type`")
+    if isinstance(own, datetime) and own.tzinfo and own.tzinfo.utcoffset(None) is None:
+        raise refuse(f"loses its zone {own.tzinfo}; keep it in UTC, and the zone's name beside it")
+    if own != read:
+        raise refuse(f"becomes {read!r:.80}")
+    if type(own).__hash__ is None and (first := paths.setdefault(id(own), path)) != path:
+        raise refuse(f"is the same object as {first}; copy or freeze it")
+    if is_record(own):
+        names = {*getattr(own, "__dict__", ()), *getattr(read, "__dict__", ())}
+        names |= set(getattr(own, "__dataclass_fields__", ()))
+        for name in sorted(names):
+            values = getattr(own, name, None), getattr(read, name, None)
+            _check_same(*values, f"{path}.{name}", paths)
+    elif isinstance(own, Mapping | Set):
+        read_keys = {key: key for key in read}
+        for key in own:
+            _check_same(key, read_keys[key], f"the key {key!r} of {path}", paths)
+            if isinstance(own, Mapping):
+                _check_same(own[key], read[key], f"{path}[{key!r}]", paths)
+    elif isinstance(own, list | tuple):
+        for index, item in enumerate(own):
+            _check_same(item, read[index], f"{path}[{index}]", paths)

@@ -7,6 +7,7 @@ import { segment, uuid } from "./encoding.js";
 import { AccessError, isGone, NotFoundError } from "./errors.js";
 import { stringifyJson } from "./json.js";
 import { type Key, keyPage } from "./keys.js";
+import { pack, type TextClass, unpack } from "./state-json.js";
 
 export interface Snapshots {
   /** Only snapshots of this name are used. Change it when the state's meaning changes. */
@@ -15,6 +16,8 @@ export interface Snapshots {
   every?: number;
   /** Default: `TOPIC.snapshots`. */
   topic?: string;
+  /** The classes of the state's values that are made from their text, such as `Decimal`. */
+  classes?: TextClass[];
 }
 
 interface SnapshotJson {
@@ -31,6 +34,7 @@ export class SnapshotStore<S> {
   readonly #prefix: Uint8Array;
   readonly #every: number;
   readonly #topic: string;
+  readonly #classes: TextClass[];
   readonly #code: number;
   #isDeclared = false;
 
@@ -41,15 +45,16 @@ export class SnapshotStore<S> {
     initial: S,
     evolve: (...parameters: never) => S,
   ) {
-    checkOptions("snapshots", options, "name every topic");
-    const { name, every = 100, topic = `${origin}.snapshots` } = options;
+    checkOptions("snapshots", options, "name every topic classes");
+    const { name, every = 100, topic = `${origin}.snapshots`, classes = [] } = options;
     if (!name || name.includes("\0") || !(every >= 1) || topic === origin) {
       throw new RangeError("snapshots need a name and their own topic, and every starts at 1");
     }
     this.#prefix = new TextEncoder().encode(`${origin}\0${name}\0`);
-    [this.#every, this.#topic] = [every, topic];
+    [this.#every, this.#topic, this.#classes] = [every, topic, classes];
     // This notices most changes of the state's meaning, but none in a function that is called.
-    this.#code = checksum(stringifyJson([evolve.toString(), pack(initial)]));
+    const meaning = [evolve.toString(), pack(initial, classes), classes.map((it) => it.name)];
+    this.#code = checksum(stringifyJson(meaning));
   }
 
   async read(key: Key): Promise<Known<S> | undefined> {
@@ -57,7 +62,8 @@ export class SnapshotStore<S> {
     const it = event?.type === TYPE ? event.data : null;
     if (it?.code !== this.#code) return undefined;
     const { version, last_event: lastEvent, topic_id: topicId } = it;
-    return { state: unpack(it.state) as S, version, lastEvent, topicId, snapshotVersion: version };
+    const state = unpack(it.state, this.#classes) as S;
+    return { state, version, lastEvent, topicId, snapshotVersion: version };
   }
 
   /** A failure is only a warning, because it merely slows a later load. */
@@ -65,7 +71,8 @@ export class SnapshotStore<S> {
     const { version, lastEvent: last_event, topicId: topic_id } = known;
     if (version - known.snapshotVersion < this.#every) return known;
     try {
-      const data = { code: this.#code, version, state: pack(known.state), last_event, topic_id };
+      const state = pack(known.state, this.#classes);
+      const data = { code: this.#code, version, state, last_event, topic_id };
       await this.#declare();
       // AFTER the append, which an erasure may have overtaken.
       await this.#append(key, data).finally(() => this.removeIfErased(key, known));
@@ -128,42 +135,4 @@ export class SnapshotStore<S> {
     const bytes = typeof key === "string" ? new TextEncoder().encode(key) : key;
     return Uint8Array.from([...this.#prefix, ...bytes]);
   }
-}
-
-/** JSON for a state. An array is a tag and its items, for all that JSON itself lacks. */
-function pack(value: unknown): unknown {
-  if (value === undefined) return ["undefined"];
-  if (typeof value === "bigint") return ["bigint", `${value}`];
-  if (typeof value === "number" && !(Math.abs(value) <= Number.MAX_SAFE_INTEGER)) {
-    return ["number", `${value}`];
-  }
-  if (value === null || ["string", "number", "boolean"].includes(typeof value)) return value;
-  switch (Object.getPrototypeOf(value)) {
-    case Date.prototype:
-      return ["Date", (value as Date).getTime()];
-    case Array.prototype:
-    case Set.prototype:
-    case Map.prototype:
-      return [value.constructor.name, ...Array.from(value as Iterable<unknown>, pack)];
-    case Object.prototype:
-      return mapValues(value, pack);
-    default:
-      throw new TypeError("a state may have only primitives, objects, arrays, Map, Set and Date");
-  }
-}
-
-function unpack(json: unknown): unknown {
-  if (typeof json !== "object" || !json) return json;
-  if (!Array.isArray(json)) return mapValues(json, unpack);
-  const [tag, ...items] = json.map(unpack);
-  if (tag === "bigint") return BigInt(items[0] as string);
-  if (tag === "number") return Number(items[0]);
-  if (tag === "Date") return new Date(items[0] as number);
-  if (tag === "Map") return new Map(items as [unknown, unknown][]);
-  if (tag === "Set") return new Set(items);
-  return tag === "Array" ? items : undefined;
-}
-
-function mapValues(object: object, map: (value: unknown) => unknown): object {
-  return Object.fromEntries(Object.entries(object).map(([name, value]) => [name, map(value)]));
 }

@@ -154,6 +154,33 @@ await test("a snapshot keeps what JSON lacks, and is only for the same evolve", 
   assert.equal(await load(() => "changed"), "changed");
 });
 
+await test("a snapshot keeps decimals, and an object that the state has twice", async () => {
+  const { client } = new Scenario().given({ "t/k": [{ type: "t" }] });
+  const loan = { fine: new Decimal("2.50") };
+  const state = { all: new Map([["a", loan]]), last: loan, own: JSON.parse('{"__proto__":1}') as 1 };
+  let count = 0;
+  const evolve = () => (count++, state);
+  const snapshots = { name: "v1", every: 1, classes: [Decimal] };
+  const load = () => new Repository(client, "t", () => state, evolve, { snapshots }).load("k");
+  await load();
+  const read = (await load()).state;
+  assert.deepEqual([read, count], [state, 1]);
+  assert.equal(read.all.get("a"), read.last);
+});
+
+await test("a snapshot refuses a class that it can't make again", () => {
+  class Money {
+    constructor(readonly amount: string) {}
+  }
+  const open = (classes: (typeof Money)[]) => () => {
+    const snapshots = { name: "v1", classes };
+    const initial = () => ({ due: new Money("1") });
+    new Repository(new Scenario().client, "t", initial, (it) => it, { snapshots });
+  };
+  assert.throws(open([]), /state.due is a Money, which the snapshots' classes lack/);
+  assert.throws(open([Money]), /does not make again/);
+});
+
 await test("a projection commits only at complete pages", async (t) => {
   const folder = mkdtempSync(`${tmpdir()}/quipu-`);
   t.after(() => rmSync(folder, { recursive: true }));

@@ -63,9 +63,7 @@ final class SnapshotStore<S> {
   JsonNode toJson(S state) {
     try {
       JsonNode json = Json.parse(Json.bytes(Json.MAPPER.valueToTree(state)));
-      if (!fromJson(json).equals(state)) {
-        throw new IllegalArgumentException("the state from JSON does not equal it; use a record");
-      }
+      new StateCheck().compare(state, fromJson(json), "state");
       return json;
     } catch (IllegalArgumentException | JacksonException | ShapeException error) {
       warn(error);
