@@ -510,6 +510,14 @@ def test_an_existing_topic_with_other_settings_is_named(cluster, connect):
         client.create_topic(topic, partitions=2, settings={"keys": "indexed", "retention.ms": "7d"})
     with pytest.warns(quipu.QuipuWarning, match="604800000 instead of 1d, partitions=2 instead"):
         client.create_topic(topic, partitions=3, settings={"retention.ms": "1d"})
+    with pytest.warns(quipu.QuipuWarning, match=r"accept=\(not set\) instead of false"):
+        client.create_topic(topic, settings={"accept": "false"})
+    with warnings.catch_warnings(action="error", category=quipu.QuipuWarning):
+        # These are stored under another name, have their default, or have no effect.
+        same = {"max.message.bytes": "1MiB", "min.insync.replicas": "2", "proofs": "off"}
+        same |= {"cleanup.policy": "delete", "ids.scope": "source", "compression.type": "lz4"}
+        for _ in range(2):
+            client.create_topic(f"{topic}-again", settings=same)
     with pytest.raises(quipu.QuipuError, match="TOPIC_EXISTS.*ids=any instead of unique"):
         client.create_topic(topic, settings={"ids": "unique"})
 

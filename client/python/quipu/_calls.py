@@ -353,7 +353,7 @@ def key_bytes(key: Key) -> bytes:
 
 
 def _differences(topic: Topic, partitions: int | None, settings: Mapping[str, str]) -> list[str]:
-    """Leaves out the settings that the description lacks, which may need a permission."""
+    """Leaves out the settings that the user lacks the permission to see."""
 
     def normal(value: str) -> list[str]:
         number = re.fullmatch(r"([0-9]+)(\w+)", value)
@@ -363,8 +363,12 @@ def _differences(topic: Topic, partitions: int | None, settings: Mapping[str, st
 
     actual = topic.settings | {"partitions": str(topic.partitions)}
     wanted = {**settings, "partitions": str(partitions or "")}
+    # A description that has this one lacks only the settings that are not set.
+    if "retention.ms" in actual:
+        actual = dict.fromkeys(wanted, "") | {"proofs": "off"} | actual
+    actual["max.message.bytes"] = actual["max.batch.bytes"]
     return [
-        f"{name}={actual[name]} instead of {value}"
+        f"{name}={actual[name] or '(not set)'} instead of {value}"
         for name, value in wanted.items()
         if value and name in actual and normal(actual[name]) != normal(value)
     ]

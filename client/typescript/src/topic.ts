@@ -59,11 +59,15 @@ export async function createTopic(transport: Transport, name: string, options: T
   });
   if (!existing) return;
   const { partitions, replicas } = existing;
-  const actual = new Map(Object.entries({ ...existing.settings, partitions, replicas }));
-  // The description lacks the settings that need a permission.
+  const shown = Object.entries({ ...existing.settings, partitions, replicas });
+  const actual = new Map<string, string | number>(shown);
+  actual.set("max.message.bytes", actual.get("max.batch.bytes")!);
+  if (actual.has("retention.ms")) actual.set("proofs", actual.get("proofs") ?? "off");
+  // Without a permission the description lacks this one. With it, only those that are not set.
+  const isKnown = (name: string) => actual.has(name) || actual.has("retention.ms");
   const differences = wanted
-    .filter(([name, value]) => actual.has(name) && normal(actual.get(name)!) !== normal(value))
-    .map(([name, value]) => `${name}=${actual.get(name)} instead of ${value}`);
+    .filter(([name, value]) => isKnown(name) && normal(actual.get(name) ?? "") !== normal(value))
+    .map(([name, value]) => `${name}=${actual.get(name) ?? "(not set)"} instead of ${value}`);
   const detail = `topic ${name} exists with ${differences.join(", ")}`;
   // Without unique ids, each repeat of an append would be stored again.
   if (settings?.ids === "unique" && existing.settings.ids !== "unique") {

@@ -84,8 +84,11 @@ public record Topic(
     }
     StringJoiner differences = new StringJoiner(", ");
     settings.forEach((setting, wanted) -> {
-      // A setting that the description lacks may need a permission.
-      String actual = topic.settings.getOrDefault(setting, wanted);
+      // Without a permission the description lacks this one. With it, only those that are not set.
+      String unset = setting.equals("proofs") ? "off" : "(not set)";
+      String absent = topic.settings.containsKey("retention.ms") ? unset : wanted;
+      String shown = setting.equals("max.message.bytes") ? "max.batch.bytes" : setting;
+      String actual = topic.settings.getOrDefault(shown, absent);
       if (!wanted.isEmpty() && !normal(actual).equals(normal(wanted))) {
         differences.add(setting + "=" + actual + " instead of " + wanted);
       }
