@@ -47,7 +47,7 @@ impl ReplicaHost {
             advice: advice.to_owned(),
         };
         let works = next.map(|(task, _)| format!("the balancer is to {task}"));
-        let moves = (moving > 0).then(|| format!("replicas of {moving} groups are being moved"));
+        let moves = (moving > 0).then(|| format!("{moving} Raft groups are moving a replica"));
         let works = Vec::from_iter(works.into_iter().chain(moves)).join("; ");
         let advice = "`quipu partition moves` lists the moves; balance=leaders begins no more";
         let works = (!works.is_empty()).then(|| concern("balancing", works, advice));

@@ -118,5 +118,5 @@ async fn a_rule_that_never_applies_is_refused_or_named(owner: &Client) {
     deny("CN=app,O=Acme").await.unwrap();
     deny("bbo").await.unwrap();
     let findings = format!("{:?}", owner.admin().cluster_health().await.unwrap().findings);
-    assert!(findings.contains("1 of the rules never apply: `deny bbo read"), "{findings}");
+    assert!(findings.contains("1 of the permissions never apply: `deny bbo read"), "{findings}");
 }

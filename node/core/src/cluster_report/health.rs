@@ -662,7 +662,7 @@ mod tests {
         ];
         assert_eq!(kinds(&metadata, &cluster_report), expected);
         let found = findings(&metadata, &cluster_report);
-        let what = "a majority is lost: 4 of 4 groups take no appends and no commits \
+        let what = "a majority is lost: 4 of 4 Raft groups take no appends and no commits \
                     (t/0-1, coordinator 2, metadata)";
         assert_eq!(found[0].what, what);
         assert!(found[0].advice.starts_with("start nodes 2, 3, "), "{}", found[0].advice);
@@ -850,7 +850,7 @@ mod tests {
             [(HealthIssueKind::LeadersUneven, Severity::Advice)]
         );
         let found = findings(&metadata, &cluster_report);
-        assert_eq!(found[0].what, "node 2 leads 10 of 10 groups, node 1 leads 0");
+        assert_eq!(found[0].what, "node 2 leads 10 of 10 Raft groups, node 1 leads 0");
         assert!(found[0].advice.contains("quipu rebalance apply"));
     }
 

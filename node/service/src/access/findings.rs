@@ -157,5 +157,5 @@ fn ineffective_rules(access: &Access, issuers: &Issuers) -> Option<String> {
     found.sort_by_key(|(rule, _)| rule.allows);
     let named = found.iter().take(RULES_NAMED_MAX).map(|(rule, why)| format!("`{rule}` ({why})"));
     let named = Vec::from_iter(named).join(", ");
-    (!found.is_empty()).then(|| format!("{} of the rules never apply: {named}", found.len()))
+    (!found.is_empty()).then(|| format!("{} of the permissions never apply: {named}", found.len()))
 }

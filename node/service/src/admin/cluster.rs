@@ -319,7 +319,7 @@ fn check_groups(
     counts.leaderless_groups = leaderless.len();
     if !leaderless.is_empty() {
         problems.push(format!(
-            "{} of {} groups have no leader ({}): an election is under way, or a majority of \
+            "{} of {} Raft groups have no leader ({}): an election is under way, or a majority of \
              their nodes is down; start those nodes",
             leaderless.len(),
             counts.groups,

@@ -185,8 +185,8 @@ impl Checker<'_> {
             severity: Severity::Critical,
             node: None,
             what: format!(
-                "{} groups had their majority in data directories that were replaced, and take no \
-                 appends and no commits ({})",
+                "{} Raft groups had their majority in data directories that were replaced, and \
+                 take no appends and no commits ({})",
                 groups.len(),
                 self.names(groups)
             ),
@@ -208,7 +208,7 @@ impl Checker<'_> {
             severity: Severity::Critical,
             node: None,
             what: format!(
-                "a majority is lost: {} of {all} groups take no appends and no commits ({})",
+                "a majority is lost: {} of {all} Raft groups take no appends and no commits ({})",
                 lost.len(),
                 self.names(lost)
             ),
@@ -227,7 +227,7 @@ impl Checker<'_> {
                 severity: Severity::Critical,
                 node: None,
                 what: format!(
-                    "{} groups have no leader ({})",
+                    "{} Raft groups have no leader ({})",
                     leaderless.len(),
                     self.names(leaderless)
                 ),
@@ -241,7 +241,7 @@ impl Checker<'_> {
                 severity: Severity::Warning,
                 node: None,
                 what: format!(
-                    "{} groups wait for a new replica to catch up ({})",
+                    "{} Raft groups wait for a new replica to catch up ({})",
                     lacking.len(),
                     self.names(lacking)
                 ),
@@ -316,7 +316,7 @@ impl Checker<'_> {
             severity: Severity::Advice,
             node: Some(self.label(*most)),
             what: format!(
-                "node {} leads {most_led} of {groups} groups, node {} leads {least_led}",
+                "node {} leads {most_led} of {groups} Raft groups, node {} leads {least_led}",
                 self.label(*most),
                 self.label(*least)
             ),

@@ -16,7 +16,7 @@ impl Checker<'_> {
         for (uuid, node) in self.metadata.members().filter(|(uuid, _)| !self.answers(*uuid)) {
             let label = node.label;
             let address = &node.address;
-            let held = self.metadata.replicas_on(uuid).count();
+            let held = Vec::from_iter(self.metadata.replicas_on(uuid).map(|(id, ..)| id));
             let occupant = self.cluster_report.occupants.get(&uuid).copied();
             let state = match occupant {
                 None => "does not answer",
@@ -28,7 +28,10 @@ impl Checker<'_> {
                 severity: Severity::Warning,
                 node: Some(label),
                 what: format!(
-                    "node {label} ({address}) {state}: {held} groups have one live replica less"
+                    "node {label} ({address}) {state}: {} Raft groups have one live replica less \
+                     ({})",
+                    held.len(),
+                    self.names(&held)
                 ),
                 advice: match occupant {
                     Some(Occupant::EmptyNode) if !can_replace => format!("{MOUNT}. {NO_METADATA}"),

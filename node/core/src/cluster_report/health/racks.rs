@@ -29,7 +29,7 @@ impl Checker<'_> {
             severity,
             node: None,
             what: format!(
-                "{} groups would lose their majority with rack {rack} ({})",
+                "{} Raft groups would lose their majority with rack {rack} ({})",
                 groups.len(),
                 self.names(&groups)
             ),
