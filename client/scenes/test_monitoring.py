@@ -86,6 +86,7 @@ def test_lag_is_a_series_while_it_is_known_and_measuring_it_wakes_no_partition(o
         critical = 'quipu_health_findings{kind="majority_lost",severity="critical"}'
         found = until(lambda: critical in (it := series(own, other)) and lag not in it and it)
     assert found["quipu_group_lag_records" + labels] == 4
+    assert found["quipu_cluster_metrics_unmeasured"] == 1
     assert f'quipu_topic_bytes{{topic="{single}"}}' not in found
 
 

@@ -151,7 +151,7 @@ fn description_text(description: &GroupDescription) -> String {
         "group {}, {kept_by}, {} members, lag {}{settled}\n\n",
         description.group,
         description.members.len(),
-        grouped(total(&description.lags)),
+        total_text(&description.lags),
     );
     if !description.members.is_empty() {
         text += &members_text(&description.members);
@@ -231,7 +231,7 @@ fn lag_text(group: &str, lags: &[PartitionLag]) -> String {
             id_text(lag.member_id.as_deref()),
         ]
     });
-    format!("group {group}, lag {}\n\n{}", grouped(total(lags)), table(&columns, rows))
+    format!("group {group}, lag {}\n\n{}", total_text(lags), table(&columns, rows))
 }
 
 fn members_text(members: &[GroupMember]) -> String {
@@ -292,8 +292,13 @@ pub(crate) fn partitions_text(partitions: &[TopicPartition]) -> String {
     if text.is_empty() { NONE.to_owned() } else { text }
 }
 
-fn total(lags: &[PartitionLag]) -> u64 {
-    lags.iter().filter_map(|lag| lag.lag).sum()
+fn total_text(lags: &[PartitionLag]) -> String {
+    let known: u64 = lags.iter().filter_map(|lag| lag.lag).sum();
+    match lags.iter().all(|lag| lag.lag.is_some()) {
+        true => grouped(known),
+        false if known == 0 => "unknown".to_owned(),
+        false => format!("at least {}", grouped(known)),
+    }
 }
 
 fn number(value: Option<u64>) -> String {
@@ -356,6 +361,12 @@ mod tests {
             giving_up: vec![TopicPartition::new("flights", 4)],
             waiting_for: Vec::new(),
         }
+    }
+
+    #[test]
+    fn a_total_says_if_it_lacks_a_partition() {
+        let lags = [unknown("flights".to_owned(), 0), lag(1, Some(2_000), None)];
+        assert_eq!([&lags[..1], &lags[..]].map(total_text), ["unknown", "at least 11"]);
     }
 
     #[test]

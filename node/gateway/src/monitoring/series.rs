@@ -33,7 +33,9 @@ pub(super) async fn measure(Session { ctx, gateway, .. }: &Session) -> ApiResult
     add_topics(&mut page, &metadata, &cluster_report);
     add_groups(&mut page, &groups);
     add_applications(&mut page, &applications);
-    let missing = usize::from(health.is_err()) + groups_missing + applications.unmeasured.len();
+    let lags_missing = groups.iter().filter(|group| lag_of(&group.lags).is_none()).count();
+    let missing = groups_missing + lags_missing + applications.unmeasured.len();
+    let missing = missing + usize::from(health.is_err());
     page.value("cluster_metrics_unmeasured", "Things that did not answer.", missing as f64);
     page.value("cluster_metrics_dropped", "Series beyond the limit.", page.dropped as f64);
     Ok(page.text())
