@@ -99,7 +99,8 @@ impl Backups {
         is_move: bool,
     ) -> Result<(), String> {
         let checked = timeout(limits::STORE_PROBE_WITHIN, self.probe_store(url, is_move)).await;
-        let late = |_| Err(failed("it does not answer; check its address and the credentials"));
+        let advice = "check its address and the credentials, or try again";
+        let late = |_| Err(failed(format!("it does not answer; {advice}")));
         checked.unwrap_or_else(late).map_err(|error| format!("{url} can't be used: {error}"))
     }
 

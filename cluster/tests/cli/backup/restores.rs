@@ -52,6 +52,30 @@ fn a_rehearsal_leaves_its_source_alone_and_a_take_over_fences_it() {
 }
 
 #[test]
+fn a_take_over_from_a_superseded_backup_is_refused_unless_it_names_a_moment() {
+    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let (first, store) = with_store(folders[0].path(), 1);
+    first.succeed(&["topic", "create", "orders"], "");
+    let at = back_up(&first);
+    let status = first.succeed(&["backup", "status"], "");
+    let folder = status.lines().find_map(|line| line.strip_prefix("folder: ")).unwrap();
+    let take_over = format!(" --take-over --cluster {folder}");
+    drop(first);
+    let second = LocalCluster::start(folders[1].path());
+    assert!(restore(&second, &store, &take_over).contains("restored the cluster"));
+    second.succeed(&["append", "orders"], "later\n");
+    back_up(&second);
+
+    let third = LocalCluster::start(folders[2].path());
+    let refusal = restore(&third, &store, &take_over);
+    assert!(refusal.contains("take over from it with --cluster"), "{refusal}");
+    assert!(!third.succeed(&["topic", "ls"], "").contains("orders"));
+    let restored = restore(&third, &store, &format!("{take_over} --at {at}"));
+    assert!(restored.contains("is not fenced: stop it"), "{restored}");
+    assert!(restored.contains("restored the cluster"), "{restored}");
+}
+
+#[test]
 fn a_hand_over_refuses_appends_until_a_new_backup_and_the_successor_has_all_before() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (old, store) = with_store(folders[0].path(), 3);

@@ -31,6 +31,9 @@ pub(super) struct Checked {
     pub summary: RestoreProgress,
 }
 
+/// The backups that have gone on from a restore's source, each with its newest moment if it has one.
+type Successors = BTreeMap<ClusterId, Option<u64>>;
+
 impl Restorer<'_> {
     pub(super) async fn check_restore(
         self,
@@ -57,7 +60,7 @@ impl Restorer<'_> {
         if let Some(name) = options.without.iter().find(|name| !has_topic(&latest, name)) {
             return Err(refused(format!("--without {name}: the backup has no such topic")));
         }
-        self.add_successors(&source, &mut plan, &metadata).await?;
+        let successors = self.add_successors(&source, &mut plan, &metadata).await?;
         let urls = BTreeMap::from_iter(sources_of(&latest));
         let folders =
             folders.into_iter().chain(metadata.backup().predecessors()).chain([source.folder]);
@@ -70,6 +73,9 @@ impl Restorer<'_> {
         summary.takes_over = request.topic.is_empty()
             && cluster != self.host.cluster_id()
             && (options.take_over || (is_shared && !options.rehearse));
+        if summary.takes_over {
+            summary.notes.extend(check_superseded(asked, &successors)?);
+        }
         if request.topic.is_empty() {
             summary.users.extend(metadata.access().users.keys().cloned());
         }
@@ -118,7 +124,13 @@ impl Restorer<'_> {
         let own = self.host.archive.folder();
         let mut found = Vec::new();
         let is_named = !request.cluster_id.is_empty();
-        let mut backups = Backup::find(&store, &request.cluster_id).await?;
+        let mut backups = match Backup::find(&store, &request.cluster_id).await {
+            // A client would repeat the call without an end, and hide the cause.
+            Err(error) if topic.is_empty() => {
+                return Err(refused(format!("{url} can't be read: {error}")));
+            }
+            found => found?,
+        };
         if backups.is_empty()
             && let Some(why) = Backup::why_none(&store, url).await?
         {
@@ -193,7 +205,8 @@ impl Restorer<'_> {
         source: &Backup,
         plan: &mut RestorePlan,
         metadata: &MetadataState,
-    ) -> StepResult<()> {
+    ) -> StepResult<Successors> {
+        let mut found = Successors::new();
         let mut open = vec![source.clone()];
         let mut seen = BTreeSet::from([source.folder]);
         while let Some(backup) = open.pop().filter(|_| seen.len() <= BACKUP_SOURCES_MAX) {
@@ -209,8 +222,10 @@ impl Restorer<'_> {
                     };
                     later.latest().await.map(|latest| (later, latest))
                 };
+                let newest_ms = found.entry(folder).or_default();
                 let note = match read.await {
                     Ok((later, Some(latest))) => {
+                        *newest_ms = through_ms(&latest);
                         let through = Moment(latest.through_ms);
                         add_erasures(plan, metadata, &erasures_of(latest, folder));
                         open.push(later);
@@ -227,8 +242,26 @@ impl Restorer<'_> {
                 plan.notes.push(note);
             }
         }
-        Ok(())
+        Ok(found)
     }
+}
+
+/// A take-over fences only its source, so the cluster of a later backup would go on beside this
+/// one. Refuses a take-over of the newest moment then; otherwise returns warnings.
+fn check_superseded(asked: &Asked, successors: &Successors) -> StepResult<Vec<String>> {
+    let newest = successors.iter().filter_map(|(folder, ms)| Some(((*ms)?, folder))).max();
+    if let Some((newest_ms, folder)) = newest
+        && asked.options.take_over
+        && asked.request.at_ms.is_none()
+    {
+        return Err(refused(format!(
+            "the backup {folder} goes on from this one, through {}; take over from it with \
+             --cluster {folder}, or stop its cluster and name an earlier moment with --at",
+            Moment(newest_ms)
+        )));
+    }
+    let warning = |folder| format!("the cluster of the backup {folder} is not fenced: stop it");
+    Ok(successors.keys().map(warning).collect())
 }
 
 /// What callers are told of a plan.
