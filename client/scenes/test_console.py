@@ -6,6 +6,7 @@ import threading
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
+import pytest
 from playwright.sync_api import expect
 
 from chromium import enter, link, review
@@ -32,6 +33,28 @@ def test_the_first_view_is_small_and_shows_a_killed_node(cluster, page):
     with cluster.killed(0):
         expect(page.get_by_role("alert").first).to_contain_text("other nodes serve this console")
     expect(page.locator("h1")).to_have_text("The cluster is healthy")
+
+
+@pytest.mark.parametrize(
+    "metrics",
+    [
+        {"body": "quipu_cluster_metrics_unmeasured 1\n"},
+        {"status": 504, "json": {"code": "TIMED_OUT", "detail": "measuring took too long"}},
+    ],
+)
+def test_the_overview_does_not_call_unmeasured_applications_healthy(cluster, page, metrics):
+    page.route("**/v1/metrics*", lambda route: route.fulfill(**metrics))
+    page.goto(cluster.urls[0])
+    expect(page.get_by_text("could not be measured")).to_be_visible()
+    expect(page.locator("h1")).to_have_text("The nodes are healthy")
+    review(page, "unmeasured")
+
+
+def test_rules_without_a_group_are_listed_without_a_runner(cluster, page):
+    cluster.quipu("topic", "create", "unstarted.tasks")
+    page.goto(f"{cluster.urls[0]}/#/rules")
+    expect(page.locator("tr", has_text="unstarted")).to_contain_text("none")
+    cluster.quipu("topic", "delete", "unstarted.tasks", "--yes")
 
 
 def test_the_cluster_view_shows_scrubs_and_open_erasures(cluster, page):
@@ -229,7 +252,7 @@ def test_a_seek_is_previewed_and_confirmed(cluster, flights, page):
     cells = page.locator("tr", has_text="delays").get_by_role("cell")
     expect(cells).to_contain_text(["delays", "stopped", "0", "flights", "60"])
     link(page, "delays")
-    seek = page.get_by_role("region", name="Seek")
+    seek = page.get_by_role("region", name="Reset the offsets")
     enter(seek, "Position", "-3")
     expect(seek.get_by_text("skips 7")).to_have_count(6)
     assert cluster.call("GET", "groups/delays")["partitions"][0]["lag"] == 10

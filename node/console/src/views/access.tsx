@@ -89,8 +89,14 @@ function Permissions({ users, rules }: Tables) {
       </Action>
     ),
   };
-  const add = async ({ user, operation, resources, host, deny }: Params) => {
-    const rule = { user: user?.trim(), operation, host, deny: !!deny };
+  const add = async ({ user: typed = "", operation, resources, host, deny }: Params) => {
+    const user = typed.trim();
+    if (user !== "*" && !user.includes(":") && !users.some(({ name }) => name === user)) {
+      throw new Error(
+        `There is no user ${user}. Add the user first, or name one of an issuer as ISSUER:${user}.`,
+      );
+    }
+    const rule = { user, operation, host, deny: !!deny };
     const named = resources?.split(",").map((resource) => resource.trim()) ?? ["cluster"];
     await change({ add_rules: named.map((resource) => ({ ...rule, resource })) });
     return "The permissions apply within 5 s.";
@@ -103,7 +109,7 @@ function Permissions({ users, rules }: Tables) {
           <Field
             label="User"
             name="user"
-            hint="ann, acme:ann, group:acme:ops"
+            hint="ann, acme:ann, group:acme:/ops"
             suggestions={users.map((user) => user.name)}
             required
             wide

@@ -149,6 +149,9 @@ export function Events({ topic, params, columns }: EventsProps) {
       <Loaded of={page}>
         {({ events, cursor: next, more }) => (
           <>
+            {hasLateEvents && (
+              <p class="dim">Events are in the order of their appends, not of their own times.</p>
+            )}
             <Table
               rows={events}
               columns={shownColumns}

@@ -148,8 +148,10 @@ export function Group({ params: { group: name = "" } }: { params: Params }) {
             <div class="columns">
               <Seek name={name} path={`${path}/seek`} topic={group.partitions[0]?.topic} />
               <section>
-                <h2>Delete the group and its offsets</h2>
-                <Form button="Delete" confirm={name} submit={remove} />
+                <details>
+                  <summary>Delete the group and its offsets</summary>
+                  <Form button="Delete" confirm={name} submit={remove} />
+                </details>
               </section>
             </div>
           </>
@@ -242,9 +244,9 @@ function Seek({ name, path, topic }: { name: string; path: string; topic?: strin
     plan({ fields, moves, isDone: !dry_run });
   };
   return (
-    <section aria-label="Seek">
-      <h2>Seek</h2>
-      <p>This resets the offsets. Stop the members first.</p>
+    <section aria-label="Reset the offsets">
+      <h2>Reset the offsets</h2>
+      <p>Stop the members first.</p>
       <p class="dim">
         <code>event@-1h</code> goes by the events' own times. <code>@-1h</code> and the lag go by
         the time of their append.
@@ -262,7 +264,7 @@ function Seek({ name, path, topic }: { name: string; path: string; topic?: strin
       </div>
       {planned && <Table rows={planned.moves} columns={MOVE_COLUMNS} />}
       {planned?.isDone === false && (
-        <Form button="Seek" confirm={name} submit={() => seek(planned.fields, false)} />
+        <Form button="Reset" confirm={name} submit={() => seek(planned.fields, false)} />
       )}
       {planned?.isDone && (
         <p class="notice good" role="status">

@@ -60,12 +60,15 @@ export function Overview() {
 function Details({ health }: { health: Loading<Health> }) {
   const cluster = useGet<{ nodes: Node[]; level: number }>("/v1/nodes", {}, 3_000);
   const stoppages = useStoppages();
-  const stopped = stoppages.error ? [] : (stoppages.data ?? []);
+  const stopped = stoppages.error ? [] : (stoppages.data?.rows ?? []);
+  const isMeasured = stoppages.error ? false : stoppages.data?.isComplete;
   return (
     <>
       <section>
         <Loaded of={health.error ? { error: health.error } : health}>
-          {(health) => <Verdict {...health} hasStoppages={stopped.length > 0} />}
+          {(health) => (
+            <Verdict {...health} hasStoppages={stopped.length > 0} isMeasured={isMeasured} />
+          )}
         </Loaded>
         {!health.error && <Failure error={stoppages.error} />}
       </section>
@@ -87,7 +90,9 @@ function Details({ health }: { health: Loading<Health> }) {
   );
 }
 
-function Verdict({ healthy, findings, hasStoppages }: Health & { hasStoppages: boolean }) {
+/** `isMeasured`: whether all groups, handlers and rules have answered; undefined until it is known. */
+function Verdict(props: Health & { hasStoppages: boolean; isMeasured?: boolean }) {
+  const { healthy, findings, hasStoppages, isMeasured } = props;
   const isCritical = findings.some((finding) => finding.severity === "critical");
   const others = findings.filter(({ kind }) => !STOPPAGE_FINDINGS.includes(kind));
   const [colour, verdict] = isCritical
@@ -96,14 +101,22 @@ function Verdict({ healthy, findings, hasStoppages }: Health & { hasStoppages: b
       ? [hasStoppages ? "critical" : "warning", "The cluster needs attention"]
       : hasStoppages || others.length < findings.length
         ? ["critical", "The nodes are healthy, but applications have stopped"]
-        : ["good", "The cluster is healthy"];
+        : isMeasured
+          ? ["good", "The cluster is healthy"]
+          : [isMeasured === false ? "warning" : "dim", "The nodes are healthy"];
   return (
     <>
       <h1 class={colour}>{verdict}</h1>
       {colour === "good" && !findings.length && <p class="dim">There is nothing to do.</p>}
+      {isMeasured === false && (
+        <p class="notice warning">
+          Some groups, handlers or rules could not be measured, and may have stopped. See{" "}
+          <a href={href("groups")}>the groups</a> and <a href={href("rules")}>the rules</a>.
+        </p>
+      )}
       {(hasStoppages ? others : findings).map(({ severity, what, advice }) => (
         <p>
-          <b class={severity}>{severity}:</b> {what}
+          <b class={severity}>{severity}:</b> {withCode(what)}
           <br />
           <span class="dim">{withCode(advice)}</span>
         </p>

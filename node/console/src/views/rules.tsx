@@ -1,13 +1,14 @@
 // The files of rules that have run here, and the flow of one between its topics, with rates and lag.
 
 import { segment } from "client/encoding";
+import { NotFoundError } from "client/errors";
 import { changed, href, type Params } from "../address";
 import { send, useGet, useLoad } from "../api";
 import { compact, count, time } from "../format";
 import { wrapped } from "../links";
 import { ruleFiles, type TopicList } from "../own-topics";
 import { type Columns, Loaded, Table } from "../table";
-import { describeGroups, type GroupJson } from "./groups";
+import type { GroupJson } from "./groups";
 import { isOpen, RuleDetails } from "./rule";
 import { OVERDUE_MS } from "./stopped";
 
@@ -35,12 +36,10 @@ export function Rules({ params: { group, rule } }: { params: Params }) {
 }
 
 function Files() {
-  const load = async (signal: AbortSignal) =>
-    describeGroups(ruleFiles(await send<TopicList>("GET", "/v1/topics", { signal })), signal);
-  const list = useLoad("files", load, 5_000);
-  const columns: Columns<GroupJson> = {
-    Name: ({ name }) => <a href={href("rules", { group: name })}>{wrapped(name)}</a>,
-    "Runners#": ({ members }) => members.length || <b class="critical">none</b>,
+  const list = useGet<TopicList>("/v1/topics", {}, 5_000);
+  const columns: Columns<string> = {
+    Name: (name) => <a href={href("rules", { group: name })}>{wrapped(name)}</a>,
+    "Runners#": (name) => <Runners name={name} />,
   };
   const empty = "None yet; quipu run runs a file of rules.";
   return (
@@ -48,11 +47,30 @@ function Files() {
       <h1>Rules</h1>
       <section>
         <Loaded of={list}>
-          {({ groups }) => <Table rows={groups} columns={columns} empty={empty} />}
+          {(list) => <Table rows={ruleFiles(list)} {...{ columns, empty }} rowKey={(it) => it} />}
         </Loaded>
       </section>
     </>
   );
+}
+
+function Runners({ name }: { name: string }) {
+  const { data, error } = useRunners(name);
+  if (error) return <span class="warning">{error.message}</span>;
+  return data === 0 ? <b class="critical">none</b> : <>{count(data)}</>;
+}
+
+/** Runners that have stopped before their first commit leave no group. */
+function useRunners(name: string) {
+  const load = (signal: AbortSignal) =>
+    send<GroupJson>("GET", `/v1/groups/${segment(name)}`, { signal }).then(
+      ({ members }) => members.length,
+      (error: unknown) => {
+        if (error instanceof NotFoundError) return 0;
+        throw error;
+      },
+    );
+  return useLoad(name, load, 2_000);
 }
 
 function Flow({ name, chosen }: { name: string; chosen?: string }) {
@@ -61,7 +79,7 @@ function Flow({ name, chosen }: { name: string; chosen?: string }) {
   const measure = (signal: AbortSignal) =>
     send<{ rules: Rule[] }>("GET", `${group}/rules`, { signal, parseJson: JSON.parse });
   const flow = useLoad(name, measure, 1_000);
-  const runners = useGet<{ members: unknown[] }>(group, {}, 2_000).data?.members.length;
+  const runners = useRunners(name).data;
   const rejected = ({ counts, definition }: Rule, kind: "late" | "errors") => {
     const topic = (definition?.[kind] as string | undefined) ?? `${name}.rejected`;
     const shown = count(counts?.[kind]);

@@ -25,6 +25,8 @@ export const LAG_MS_MAX = 300_000;
 /** The findings of health that this list has in detail. */
 export const STOPPAGE_FINDINGS = ["dead_letters", "no_runner", "deadline_overdue", "circuit_open"];
 
+const INCOMPLETE_SERIES = ["quipu_cluster_metrics_unmeasured", "quipu_cluster_metrics_dropped"];
+
 const COLUMNS: Columns<Stoppage> = {
   Kind: (it) => it.kind,
   Name: (it): ComponentChild => <a href={it.link}>{wrapped(it.name)}</a>,
@@ -37,7 +39,9 @@ export function useStoppages() {
     const parseJson = (text: string) => (text[0] === "{" ? (JSON.parse(text) as object) : { text });
     const call = { signal, parseJson };
     const { text } = await send<{ text: string }>("GET", "/v1/metrics", call);
-    return stoppagesOf(parseMetrics(text));
+    const all = parseMetrics(text);
+    const isMissing = ({ name, value }: Series) => value && INCOMPLETE_SERIES.includes(name);
+    return { rows: stoppagesOf(all), isComplete: !all.some(isMissing) };
   };
   return useLoad("stoppages", load, 3_000);
 }

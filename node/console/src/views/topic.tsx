@@ -67,7 +67,7 @@ export function Topic({ params }: { params: Params }) {
     <>
       <div class="title">
         <h1>{params.topic}</h1>
-        {usage && (
+        {usage && usage.records !== null && (
           <span class="dim" title="The count includes erased and compacted records.">
             up to {count(usage.records)} records · {bytes(usage.bytes)}
             {usage.rate !== null && ` · ${compact(usage.rate)} a second`}
