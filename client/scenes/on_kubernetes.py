@@ -137,6 +137,29 @@ def test_the_image_is_a_node_for_development():
     kubectl("delete", "pod", "dev")
 
 
+def test_changes_that_would_hang_are_refused_and_the_size_of_volumes_can_change():
+    def upgrade(values):
+        helm("upgrade", "sized", CHART, "--reuse-values", "--set", values, *WAIT)
+
+    def pods():
+        uids = "jsonpath={.items[*].metadata.uid}"
+        return kubectl("get", "pods", "-l", "app.kubernetes.io/component=node", "-o", uids)
+
+    add_volumes(1)
+    values = f"image={NEW},shareWorkers=false,storage.size=500Mi,stopDelaySeconds=0"
+    helm("install", "sized", CHART, *SMALL, "--set", values, *WAIT)
+    with pytest.raises(AssertionError, match="set shareWorkers first"):
+        upgrade("replicas=5,shareWorkers=true")
+    with pytest.raises(AssertionError, match="enlarge volumes"):
+        upgrade("storage.size=900Mi")
+    before = pods()
+    kubectl("delete", "statefulset", "sized", "--cascade=orphan")
+    upgrade("storage.size=900Mi")
+    assert pods() == before
+    assert quipu("cluster", "health", release="sized").startswith("healthy")
+    helm("uninstall", "sized", *WAIT)
+
+
 @pytest.mark.timeout(1500)
 def test_no_append_fails_or_waits_while_the_cluster_is_operated():
     helm("install", "events", CHART, "--set", f"image={OLD}", *SMALL, *WAIT)

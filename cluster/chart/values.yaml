@@ -10,6 +10,7 @@ replicas: 3
 storage:
   # Disks of one machine, no network file system. Empty for the default class.
   className: ""
+  # To change it later, see "enlarge volumes" in the manual.
   size: 100Gi
 
 resources:

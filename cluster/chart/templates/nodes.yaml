@@ -28,6 +28,19 @@
 {{- $_ = set $annotations "quipu/oidc-issuers" . }}
 {{- $_ = set $config "oidc-issuers" "/etc/quipu/oidc/issuers.toml" }}
 {{- end }}
+{{- /* Kubernetes would never schedule the new pods, or refuse the change without a remedy. */}}
+{{- with (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name).spec }}
+{{- if and $.Values.shareWorkers .template.spec.affinity (gt (int $.Values.replicas) (int .replicas)) }}
+{{- fail "the running pods don't share their workers: set shareWorkers first, and then replicas" }}
+{{- end }}
+{{- $size := (first .volumeClaimTemplates).spec.resources.requests.storage }}
+{{- $unit := regexReplaceAll "[0-9]" $size "" }}
+{{- $wanted := toString $.Values.storage.size }}
+{{- /* Kubernetes may have rewritten the size in another unit, such as 1024Gi as 1Ti. */}}
+{{- if and (ne $size $wanted) (eq $unit (regexReplaceAll "[0-9]" $wanted "")) }}
+{{- fail (printf "the volumes have %s: see \"enlarge volumes\" in docs/operating/kubernetes.md" $size) }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
