@@ -28,6 +28,7 @@ from pathlib import Path
 from kafka import TOPIC, VERSION, WARMUP_SECONDS_MIN, Brokers, Kafka, Tools
 from processes import SERVERS, Failed, Servers, free_ports, numbers, run, usage
 from quipu_for_kafka import QuipuForKafka
+from stall_probe import Stalls, probing
 from workload import SMALL_BYTES, SMALL_PACE, percentiles
 
 KEY_BYTES = 8
@@ -286,28 +287,42 @@ def latency(plan: Plan, has_target: bool = False) -> None:
             span = (round(at * 1e9) for at in (start, start + seconds))
             return float(percentiles(small.ask("probed", *span))["p99_ms"])
 
-        alone = p99_ms(time.monotonic() + max(plan.seconds, WARMUP_SECONDS_MIN), plan.seconds)
+        with probing(cluster.servers.folder) as stalls:
+            alone = p99_ms(time.monotonic() + max(plan.seconds, WARMUP_SECONDS_MIN), plan.seconds)
         row(f"p99 of {SMALL_PACE} appends/s to another topic of that leader", f"{alone:.1f} ms")
+        sync_row(stalls)
         if has_target:
             setting = f"latency.p99={max(1, int(TARGET_FACTOR * alone))}ms"
             cluster.quipu("topic", "set", "small", setting)
             row("that topic gets a target", setting)
 
         began = begin_compaction(cluster.servers, tools)
-        passed, purged = cluster.compacted(plan.dirty_records), cluster.purged(plan.dirty_records)
-        freed = purged + SETTLE_SECONDS
+        with probing(cluster.servers.folder) as stalls:
+            passed = cluster.compacted(plan.dirty_records)
+        freed = cluster.purged(plan.dirty_records) + SETTLE_SECONDS
         for what, end in ("while it compacts", passed), ("and then frees the files", freed):
             ms = p99_ms(began, end - began)
             row(f"{what}, {end - began:.1f} s", f"{ms:.1f} ms, {ms / alone:.2f} times")
+            if end == passed:
+                sync_row(stalls)
         if has_target:
             return
 
         time.sleep(SETTLE_SECONDS)
         cluster.quipu("cluster", "set", "scrub.interval.ms=1000")
         began = wait(cluster.servers, "a scrub", lambda: cluster.scrubbed_bytes() > 0)
-        ms = p99_ms(began, plan.seconds)
+        with probing(cluster.servers.folder) as stalls:
+            ms = p99_ms(began, plan.seconds)
         pace = cluster.scrubbed_bytes() / (time.monotonic() - began)
         row(f"while each node scrubs {mb(pace)}/s", f"{ms:.1f} ms, {ms / alone:.2f} times")
+        sync_row(stalls)
+
+
+def sync_row(stalls: Stalls) -> None:
+    """Shows whether the disk or the host was slow meanwhile."""
+    figures = stalls.figures()
+    paused = f", host paused {figures['paused_percent']:.1f} %" if stalls.lateness_seconds else ""
+    row("a sync beside the nodes meanwhile: p99", f"{figures.get('disk_p99_ms', 0):.1f} ms{paused}")
 
 
 def target(plan: Plan) -> None:
