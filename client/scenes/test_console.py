@@ -54,7 +54,7 @@ def test_rules_without_a_group_are_listed_without_a_runner(cluster, page):
     cluster.quipu("topic", "create", "unstarted.tasks")
     page.goto(f"{cluster.urls[0]}/#/rules")
     expect(page.locator("tr", has_text="unstarted")).to_contain_text("none")
-    cluster.quipu("topic", "delete", "unstarted.tasks", "--yes")
+    cluster.quipu("topic", "rm", "unstarted.tasks", "--yes")
 
 
 def test_the_cluster_view_shows_scrubs_and_open_erasures(cluster, page):

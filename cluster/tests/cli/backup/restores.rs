@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::{health, tier, with_store};
 use crate::integrity::{search, until};
-use crate::local::{LocalCluster, words};
+use crate::local::{LocalCluster, free_port, words};
 
 /// Returns the moment through which the backup has everything.
 fn back_up(local: &LocalCluster) -> String {
@@ -57,9 +57,9 @@ fn a_take_over_from_a_superseded_backup_is_refused_unless_it_names_a_moment() {
     let (first, store) = with_store(folders[0].path(), 1);
     first.succeed(&["topic", "create", "orders"], "");
     let at = back_up(&first);
-    let status = first.succeed(&["backup", "status"], "");
-    let folder = status.lines().find_map(|line| line.strip_prefix("folder: ")).unwrap();
-    let take_over = format!(" --take-over --cluster {folder}");
+    let status = first.succeed(&words("backup status -o json"), "");
+    let status: serde_json::Value = serde_json::from_str(&status).unwrap();
+    let take_over = format!(" --take-over --cluster {}", status["cluster_id"].as_str().unwrap());
     drop(first);
     let second = LocalCluster::start(folders[1].path());
     assert!(restore(&second, &store, &take_over).contains("restored the cluster"));
@@ -73,6 +73,19 @@ fn a_take_over_from_a_superseded_backup_is_refused_unless_it_names_a_moment() {
     let restored = restore(&third, &store, &format!("{take_over} --at {at}"));
     assert!(restored.contains("is not fenced: stop it"), "{restored}");
     assert!(restored.contains("restored the cluster"), "{restored}");
+}
+
+#[test]
+fn a_restore_from_a_store_that_refuses_connections_fails_with_that_cause() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    local.succeed(&["cluster", "down"], "");
+    let closed = format!("http://127.0.0.1:{}", free_port());
+    let mut up = local.command(&["cluster", "up"]);
+    up.env("AWS_ENDPOINT_URL", closed).env("AWS_ACCESS_KEY_ID", "a");
+    assert!(up.env("AWS_SECRET_ACCESS_KEY", "b").status().unwrap().success());
+    let error = local.fail(&words("restore --from s3://bucket/quipu"), "");
+    assert!(error.contains("can't be read") && error.contains("refused"), "{error}");
 }
 
 #[test]
