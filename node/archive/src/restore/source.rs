@@ -31,7 +31,7 @@ pub(super) struct Checked {
     pub summary: RestoreProgress,
 }
 
-/// The backups that have gone on from a restore's source, each with its newest moment if it has one.
+/// The backups that have gone on from a restore's source, with their newest moments.
 type Successors = BTreeMap<ClusterId, Option<u64>>;
 
 impl Restorer<'_> {
