@@ -9,7 +9,7 @@ use bytes::buf::Reader;
 use bytes::{Buf, Bytes};
 use datafusion::arrow::array::{AsArray, LargeStringArray, RecordBatch};
 use datafusion::arrow::compute::cast;
-use datafusion::arrow::datatypes::{Field, Schema, SchemaRef};
+use datafusion::arrow::datatypes::{Field, Schema, SchemaRef, TimestampMicrosecondType};
 use datafusion::parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
 };
@@ -26,10 +26,12 @@ use serde_json::value::RawValue;
 use crate::json;
 use crate::topic::fields::{self, DATA, FLOAT, FieldColumn, INT, TEXT};
 
+const TIMESTAMP: &str = "timestamp";
 const GROUPS_KEY: &str = "quipu.groups";
 /// A row group ends with the page that reaches one of these. A query skips whole groups.
 const GROUP_ROWS: usize = 32_768;
 const GROUP_BYTES: usize = 16 << 20;
+/// Also the rows of a page, which a query decompresses whole or not at all.
 const BATCH_ROWS: usize = 8_192;
 /// Of a file's first page, the events that decide which fields get columns.
 const SAMPLE_ROWS: usize = 256;
@@ -92,11 +94,12 @@ impl Writer {
         let mut properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::default()))
             .set_max_row_group_row_count(None)
+            .set_data_page_row_count_limit(BATCH_ROWS)
             .set_offset_index_disabled(true)
             .set_statistics_enabled(EnabledStatistics::None)
-            .set_column_statistics_enabled("timestamp".into(), EnabledStatistics::Chunk);
+            .set_column_statistics_enabled(TIMESTAMP.into(), EnabledStatistics::Chunk);
         for name in schema.fields().iter().map(|field| field.name().as_str()) {
-            let is_ascending = matches!(name, "offset" | "timestamp");
+            let is_ascending = matches!(name, "offset" | TIMESTAMP);
             if is_ascending || matches!(name, "id" | "headers" | DATA) || name.starts_with(FLOAT) {
                 properties = properties.set_column_dictionary_enabled(name.into(), false);
             }
@@ -248,24 +251,53 @@ impl Footer {
             .collect()
     }
 
-    /// Decodes the [`Footer::chunks`] of a group.
-    pub fn rows(&self, group: usize, chunks: Vec<(usize, Bytes)>) -> Result<Vec<RecordBatch>> {
+    /// Decodes the [`Footer::chunks`] of a group. If they have the timestamps, it skips the rows
+    /// before the first and after the last one within `timestamps_ms`.
+    pub fn rows(
+        &self,
+        group: usize,
+        chunks: Vec<(usize, Bytes)>,
+        timestamps_ms: &RangeInclusive<i64>,
+    ) -> Result<Vec<RecordBatch>> {
         let stored = self.metadata.metadata().row_group(group);
-        let columns = chunks.iter().map(|(column, _)| *column);
-        let mask = ProjectionMask::leaves(self.metadata.parquet_schema(), columns);
+        let columns = Vec::from_iter(chunks.iter().map(|(column, _)| *column));
         let mut by_position = BTreeMap::new();
         for (column, bytes) in chunks {
             let is_whole = crc32c::crc32c(&bytes) == self.groups[group].checksums[column];
             ensure!(is_whole, "a column is damaged");
             by_position.insert(range_of(stored.column(column)).start, bytes);
         }
-        let reader = ParquetRecordBatchReaderBuilder::new_with_metadata(
-            Chunks(by_position),
-            self.metadata.clone(),
-        );
-        let reader = reader.with_row_groups(vec![group]).with_projection(mask);
-        Ok(reader.with_batch_size(BATCH_ROWS).build()?.collect::<Result<_, _>>()?)
+        let reader = |columns: &[usize]| {
+            let mask = ProjectionMask::leaves(self.metadata.parquet_schema(), columns.to_vec());
+            let chunks = Chunks(by_position.clone());
+            ParquetRecordBatchReaderBuilder::new_with_metadata(chunks, self.metadata.clone())
+                .with_row_groups(vec![group])
+                .with_projection(mask)
+                .with_batch_size(BATCH_ROWS)
+        };
+        let mut rows = reader(&columns);
+        let own = &self.groups[group].timestamps_ms;
+        if !(timestamps_ms.contains(own.start()) && timestamps_ms.contains(own.end()))
+            && let Ok(column) = self.metadata.schema().index_of(TIMESTAMP)
+            && columns.contains(&column)
+        {
+            let timestamps: Vec<_> = reader(&[column]).build()?.collect::<Result<_, _>>()?;
+            let Some(wanted) = span_of(&timestamps, timestamps_ms) else { return Ok(Vec::new()) };
+            rows = rows.with_offset(wanted.start).with_limit(wanted.len());
+        }
+        Ok(rows.build()?.collect::<Result<_, _>>()?)
     }
+}
+
+/// The rows from the first to the last whose timestamp is within `wanted_ms`.
+fn span_of(timestamps: &[RecordBatch], wanted_ms: &RangeInclusive<i64>) -> Option<Range<usize>> {
+    let wanted = wanted_ms.start().saturating_mul(1_000)..=wanted_ms.end().saturating_mul(1_000);
+    let columns =
+        timestamps.iter().map(|it| it.column(0).as_primitive::<TimestampMicrosecondType>());
+    let rows = columns.flat_map(|column| column.iter()).enumerate();
+    let mut within = rows.filter(|(_, time)| time.is_some_and(|it| wanted.contains(&it)));
+    let (first, _) = within.next()?;
+    Some(first..within.last().map_or(first, |(last, _)| last) + 1)
 }
 
 impl Chunks {
@@ -300,26 +332,34 @@ impl ChunkReader for Chunks {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::topic::columns;
 
     fn written(values: &[&str]) -> Result<(Bytes, Footer)> {
         let data = values.iter().map(|value| format!(r#"{{"a":{value}}}"#));
         let data = Arc::new(LargeStringArray::from_iter_values(data));
-        let rows = RecordBatch::try_from_iter([(DATA, data as _)])?;
+        written_rows(RecordBatch::try_from_iter([(DATA, data as _)])?)
+    }
+
+    fn written_rows(rows: RecordBatch) -> Result<(Bytes, Footer)> {
         let mut writer = Writer::new(&rows)?;
-        writer.push(Page { rows, offsets: 5..9, timestamps_ms: 1..=2, warning: None })?;
+        writer.push(Page { rows, offsets: 5..9, timestamps_ms: 1..=9, warning: None })?;
         let Written { bytes, footer, footer_checksum, .. } = writer.finish()?;
         let footer = &bytes[footer.start.try_into()?..footer.end.try_into()?];
         let footer = Footer::decode(footer, footer_checksum)?;
         Ok((bytes, footer))
     }
 
-    fn read(file: &[u8], footer: &Footer, columns: [&str; 2]) -> Result<Vec<String>> {
+    fn chunks(file: &[u8], footer: &Footer, columns: [&str; 2]) -> Result<Vec<(usize, Bytes)>> {
         let mut chunks = Vec::new();
         for (column, Range { start, end }) in footer.chunks(0, columns.into_iter()) {
             chunks
                 .push((column, Bytes::copy_from_slice(&file[start.try_into()?..end.try_into()?])));
         }
-        let schema = footer.rows(0, chunks)?[0].schema();
+        Ok(chunks)
+    }
+
+    fn read(file: &[u8], footer: &Footer, columns: [&str; 2]) -> Result<Vec<String>> {
+        let schema = footer.rows(0, chunks(file, footer, columns)?, &(1..=9))?[0].schema();
         Ok(schema.fields().iter().map(|field| field.name().clone()).collect())
     }
 
@@ -329,6 +369,26 @@ mod tests {
         assert_eq!(read(&file, &footer, ["float:a", "rest:float:a"])?, ["float:a"]);
         assert_eq!(read(&file, &footer, ["int:a", "rest:int:a"])?, ["text:a", "int:a"]);
         assert_eq!(read(&file, &footer, ["int:b", "rest:int:b"])?, [DATA]);
+        Ok(())
+    }
+
+    #[test]
+    fn a_range_of_time_decodes_the_rows_from_its_first_to_its_last() -> Result<()> {
+        let field = Field::new(TIMESTAMP, columns::timestamp_type(&Arc::from("UTC")), true);
+        let times = columns::timestamps(&field, [1, 4, 9, i64::MIN, 5, 2].into_iter());
+        let data = Arc::new(LargeStringArray::from_iter_values(["a", "b", "c", "d", "e", "f"]));
+        let rows = RecordBatch::try_from_iter([(TIMESTAMP, times), (DATA, data as _)])?;
+        let (file, footer) = written_rows(rows)?;
+        let decoded = |timestamps_ms| {
+            let rows =
+                footer.rows(0, chunks(&file, &footer, [TIMESTAMP, DATA])?, &timestamps_ms)?;
+            let data = rows.iter().flat_map(|it| it.column(1).as_string::<i32>().iter().flatten());
+            anyhow::Ok(String::from_iter(data))
+        };
+        assert_eq!(decoded(4..=5)?, "bcde");
+        assert_eq!(decoded(9..=i64::MAX)?, "c");
+        assert_eq!(decoded(6..=8)?, "");
+        assert_eq!(decoded(i64::MIN..=i64::MAX)?, "abcdef");
         Ok(())
     }
 

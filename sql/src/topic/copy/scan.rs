@@ -162,7 +162,8 @@ impl PartitionScan {
         if !self.is_still_valid(&open.folder, offsets.start).await {
             return self.of_log(offsets);
         }
-        match chunks.and_then(|chunks| open.footer.rows(group, chunks)) {
+        let timestamps_ms = &self.scan.pushdown.timestamps_ms;
+        match chunks.and_then(|chunks| open.footer.rows(group, chunks, timestamps_ms)) {
             Ok(rows) => match self.matching(&open, (group, &offsets), &rows) {
                 Ok(rows) => stream::iter(rows).map(Ok).boxed(),
                 // The nodes' filter may keep that row from the cast that has failed.
