@@ -19,6 +19,8 @@ export interface Event<Data = unknown> {
   time: string | null;
   causationId: string | null;
   correlationId: string | null;
+  /** What the event is about, such as `course:c1`. Absent if it has no tags. */
+  tags?: string[];
   /** Parsed JSON, other text as a string, or a `Uint8Array`. */
   data: Data;
   headers: Record<string, string | Uint8Array | null>;

@@ -1,4 +1,4 @@
-// Links to topics, groups, keys and events, and names that wrap when they are long.
+// Links to topics, groups, keys, tags and events, and names that wrap when they are long.
 
 import type { EventJson } from "client/events";
 import { href } from "./address";
@@ -28,6 +28,10 @@ export function keyLink(topic: string, { key, key_base64 }: Keyed) {
     </a>
   );
 }
+
+export const tagLink = (topic: string, tag: string) => (
+  <a href={href("topic", { topic, tab: "Tags", tags: tag })}>{wrapped(tag)}</a>
+);
 
 export function eventHref({ topic, partition, offset }: EventJson): string {
   return href("event", { topic, partition, offset });

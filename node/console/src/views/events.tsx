@@ -10,7 +10,7 @@ import { saveEvents } from "../export";
 import { Action, Choice, CopyButton, Field, Form } from "../form";
 import { count, positionOf, time } from "../format";
 import { Json } from "../json";
-import { eventHref, keyLink, topicLink } from "../links";
+import { eventHref, keyLink, linkList, tagLink, topicLink } from "../links";
 import { type Columns, Loaded, PAGE_ROWS, Table } from "../table";
 
 export interface Page {
@@ -35,9 +35,10 @@ const SEARCHED_EVENTS = 500;
 const EXPORT = { events: 10_000, pages: 100 };
 /** Events are in the order of their appends, which the list shows if their own times differ. */
 const LATE_MS = 60_000;
-const ORDERS = { newest: "Newest first", oldest: "Oldest first" };
+export const ORDERS = { newest: "Newest first", oldest: "Oldest first" };
 
-const EVENT_COLUMNS: Columns<EventJson> = {
+/** The column of tags is there only if one of the events has some. */
+export const eventColumns = (events: EventJson[]): Columns<EventJson> => ({
   Offset: (event) => (
     <a href={eventHref(event)}>
       {event.partition}:{event.offset}
@@ -46,8 +47,11 @@ const EVENT_COLUMNS: Columns<EventJson> = {
   Time: (event) => time(event.time),
   Key: (event) => keyLink(event.topic, event),
   Type: (event) => event.type,
+  ...(events.some((event) => event.tags) && {
+    Tags: ({ topic, tags = [] }: EventJson) => linkList(tags, (tag) => tagLink(topic, tag)),
+  }),
   "Data*": dataOf,
-};
+});
 
 export function Events({ topic, params, columns }: EventsProps) {
   const { where, key, text, from, at, also, cursor, live } = params;
@@ -92,7 +96,7 @@ export function Events({ topic, params, columns }: EventsProps) {
   const hasLateEvents = page.data?.events.some(isLate);
   const shownColumns = columns ?? {
     ...(also && { Topic: (event: EventJson) => topicLink(event.topic) }),
-    ...EVENT_COLUMNS,
+    ...eventColumns(page.data?.events ?? []),
     ...(hasLateEvents && { Time: bothTimes }),
     Actions: (event: EventJson) => (
       <div class="actions">
@@ -200,6 +204,8 @@ export function OneEvent({ params: { topic = "", partition, offset } }: { params
               <>
                 <div class="row">
                   <span>Key: {keyLink(topic, event)}</span>
+                  {event.tags && <span>Tags:</span>}
+                  {event.tags?.map((tag) => <span>{tagLink(topic, tag)}</span>)}
                   {event.id && <a href={href("trace", { id: event.id })}>Causes and effects</a>}
                   <CopyButton text={() => stringifyJson(event)} />
                 </div>
@@ -244,12 +250,13 @@ export async function readPages(
   return all;
 }
 
-/** In the key, the type, the headers or the data, whatever its case. */
+/** In the key, the type, the tags, the headers or the data, whatever its case. */
 function containing(text: string | undefined, events: EventJson[]): EventJson[] {
   const has = (value: unknown) =>
     (typeof value === "string" ? value : stringifyJson(value ?? "")).toLowerCase().includes(wanted);
   const wanted = text?.toLowerCase() ?? "";
-  return text ? events.filter((it) => [it.key, it.type, it.headers, it.data].some(has)) : events;
+  const parts = (it: EventJson) => [it.key, it.type, it.tags, it.headers, it.data];
+  return text ? events.filter((it) => parts(it).some(has)) : events;
 }
 
 /** Waits for the events after those that are shown, and puts them first. */

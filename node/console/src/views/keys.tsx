@@ -56,21 +56,34 @@ export function Keys(props: TabProps) {
 }
 
 export function EraseKey({ topic, of }: { topic: string; of: Keyed }) {
+  const subject = of.key_base64 ? { key_base64: of.key_base64 } : { key: of.key };
+  return (
+    <Erase title="Erase the key" name={of.key_base64 ?? of.key} {...{ topic, subject }}>
+      This erases all its events, their copies and their backup, and can't be undone.
+    </Erase>
+  );
+}
+
+/** `subject` is the key or tag as the node takes it. The user confirms by typing `name`. */
+export function Erase(props: {
+  title: string;
+  topic: string;
+  name: string | null;
+  subject: object;
+  children: string;
+}) {
+  const { topic } = props;
   const erase = async () => {
-    const body = JSON.stringify(of.key_base64 ? { key_base64: of.key_base64 } : { key: of.key });
+    const body = JSON.stringify(props.subject);
     const { id } = await send<{ id: number }>("POST", `${resource(topic)[0]}/erasures`, { body });
     dispatchEvent(new Event("changed"));
     return `The events are hidden now. Erasure ${id} removes them from all files; see Cluster.`;
   };
   return (
     <section>
-      <h2>Erase the key</h2>
-      <p>This erases all its events, their copies and their backup, and can't be undone.</p>
-      <Form
-        button="Erase"
-        confirm={(of.key_base64 ?? of.key)?.slice(0, 40) || topic}
-        submit={erase}
-      />
+      <h2>{props.title}</h2>
+      <p>{props.children}</p>
+      <Form button="Erase" confirm={props.name?.slice(0, 40) || topic} submit={erase} />
     </section>
   );
 }

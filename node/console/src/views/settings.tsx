@@ -19,6 +19,8 @@ const MEANINGS = new Map(
     "checkpoint.ms": "Retention deletes in steps of this time.",
     keys: "indexed: keys have versions and states. It can't be turned off.",
     events: "indexed: events can be traced by their ids.",
+    tags: "indexed: events can be found by their tags, and appends can have conditions on them.",
+    "event.tags.paths": "The fields of the data from which new events get tags.",
     ids: "unique: an event with a known id is not appended again.",
     "ids.window.ms": "How long ids are remembered.",
     "expected.version.header": "renamed: a copy of an event does not carry its condition.",

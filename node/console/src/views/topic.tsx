@@ -1,4 +1,4 @@
-// One topic with its tabs. `events`, `keys` and `settings` have the larger ones.
+// One topic with its tabs. `events`, `keys`, `tags` and `settings` have the larger ones.
 
 import { resource } from "client/client";
 import { uuid } from "client/encoding";
@@ -13,6 +13,7 @@ import { GroupTable } from "./groups";
 import { Keys } from "./keys";
 import type { Node } from "./overview";
 import { Settings } from "./settings";
+import { Tags } from "./tags";
 import { useTopics } from "./topics";
 
 interface TopicJson {
@@ -38,7 +39,7 @@ export interface TabProps {
   reload: () => void;
 }
 
-const TABS = { Events, Keys, Partitions, Consumers, Settings, Append };
+const TABS = { Events, Keys, Tags, Partitions, Consumers, Settings, Append };
 
 const partitionColumns = (nodes: Node[]): Columns<Partition> => ({
   Partition: ({ partition }) => (
@@ -123,6 +124,8 @@ function Partitions({ topic, path, params, reload }: TabProps) {
         <h2>Add partitions</h2>
         {topic.settings.keys === "indexed" ? (
           <p>A topic with indexed keys can't get more, because a key must stay in its partition.</p>
+        ) : topic.settings.tags === "indexed" ? (
+          <p>A topic with indexed tags has one, because a condition needs one order.</p>
         ) : (
           <>
             <p>Later events of a key may go to another partition. None can be removed again.</p>
@@ -160,10 +163,11 @@ function Consumers({ topic: { name } }: TabProps) {
 
 function Append({ topic }: TabProps) {
   // The data is sent as it was typed, so that no number is rounded.
-  const append = async ({ key, type, version, data }: Params) => {
+  const append = async ({ key, type, tags, version, data }: Params) => {
     const [path, query] = resource(topic.name, key);
     const headers = { "idempotency-key": uuid(), ...(version && { "if-match": version }) };
-    const call = { query: { ...query, type }, headers, body: data };
+    const list = tags?.trim().replace(/\s*,\s*/g, ",") || undefined;
+    const call = { query: { ...query, type, tags: list }, headers, body: data };
     const { events } = await sendWithRetries<Appended>("POST", `${path}/events`, call);
     const places = events.map(
       ({ duplicate, partition, offset }) =>
@@ -176,6 +180,7 @@ function Append({ topic }: TabProps) {
       <Form button="Append" submit={append}>
         <Field label="Key" name="key" wide />
         <Field label="Type" name="type" hint="order.paid" wide />
+        <Field label="Tags" name="tags" hint="order:7, user:ada" wide />
         <Field label="Expected version" name="version" hint="any" />
         <TextArea label="Data, as JSON" name="data" rows={8} required />
       </Form>

@@ -115,6 +115,12 @@ export function CreateTopic() {
             value="indexed"
           />
           <Check label="Index events, to trace them by their ids." name="events" value="indexed" />
+          <Check
+            label="Index tags, for queries and conditions. The topic has one partition then."
+            name="tags"
+            value="indexed"
+          />
+          <Field label="Tags from the data" name="event.tags.paths" hint="order:.id,user:.buyer" />
         </Form>
       </section>
     </>
