@@ -27,6 +27,8 @@ import {
   loadStored,
 } from "./keys.js";
 import { sql } from "./sql.js";
+import { conditionJson, decideByQuery, queryTags } from "./tags.js";
+import type { Condition, Decider, Matches, Query, QueryOptions } from "./tags.js";
 import { createTopic, describeTopic, type Topic, type TopicOptions } from "./topic.js";
 import { type Call, type ClientOptions, LONG_POLL_MS, Transport } from "./transport.js";
 
@@ -175,11 +177,29 @@ export class Client<E = Untyped> {
     return (await this.#postOnce<{ parts: Appended[] }>("/v1/append", { body })).parts;
   }
 
-  /** Erases all events that a key has so far. Returns the erasure's id once they are hidden. */
-  async erase(topic: string, key: Key, options: { now?: boolean } = {}): Promise<number> {
+  /** Appends all events once, or throws `TagConflictError` if one in the topic matches. */
+  async appendUnless(topic: string, events: Events<E>, condition: Condition<E>): Promise<Appended> {
+    const body = stringifyJson({
+      events: this.#transport.cloudEvents(events),
+      condition: conditionJson(condition as Condition),
+    });
+    return this.#postOnce(`/v1/topics/${segment(topic)}/tags/append`, { body });
+  }
+
+  /**
+   * Erases all events that a key or a tag has so far. Returns the erasure's id once they are
+   * hidden.
+   */
+  async erase(
+    topic: string,
+    key: Key | { tag: string },
+    options: { now?: boolean } = {},
+  ): Promise<number> {
     checkOptions("erase", options, "now");
     const { now = false } = options;
-    const body = stringifyJson({ key_base64: toBase64(key), now });
+    const isKey = typeof key === "string" || key instanceof Uint8Array;
+    if (!isKey) checkOptions("an erasure by tag", key, "tag");
+    const body = stringifyJson({ ...(isKey ? { key_base64: toBase64(key) } : key), now });
     const path = `/v1/topics/${segment(topic)}/erasures`;
     return (await this.#transport.call<{ id: number }>("POST", path, { body })).id;
   }
@@ -190,6 +210,29 @@ export class Client<E = Untyped> {
    */
   decide<T>(command: (decision: Decision) => T | Promise<T>): Promise<T> {
     return Decision.untilStored(this, command);
+  }
+
+  /**
+   * Folds the events that match `query`, and appends what `decide` returns for that state. If
+   * another such event comes meanwhile, it starts again from `initial`.
+   */
+  async decideByQuery<S, Data = unknown>(
+    topic: string,
+    query: Query<E>,
+    decider: Decider<S, Read<E, Data>, New<E, Data>>,
+  ): Promise<Appended> {
+    checkOptions("decideByQuery", decider, "initial evolve decide");
+    return decideByQuery(this as Client, topic, query as Query, decider);
+  }
+
+  /** Returns the matching events of a topic with `tags=indexed`: all, or the first `limit`. */
+  query<Data>(
+    topic: string,
+    query: Query<E> = [],
+    options: QueryOptions = {},
+  ): Promise<Matches<Read<E, Data>, E>> {
+    const matches = queryTags(this.#transport, topic, query as Query, options);
+    return matches as Promise<Matches<Read<E, Data>, E>>;
   }
 
   /** Reads one page. */

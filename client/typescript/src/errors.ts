@@ -34,6 +34,11 @@ export class ConflictError extends QuipuError {
   readonly key = this.problem.key ?? "";
 }
 
+/** An event matches the condition of an append. Nothing was appended. */
+export class TagConflictError extends QuipuError {
+  override name = "TagConflictError";
+}
+
 /**
  * A repository's command is no repeat, but `ids=unique` leaves some of its events out.
  * `mayHaveHappened` says whether the others were appended.
@@ -71,6 +76,16 @@ export function timedOut(detail: string): UnavailableError {
   return new UnavailableError({ code: "TIMED_OUT", detail, outcome: "definite", retriable: true });
 }
 
+export function onlyAppended(appended: number, count: number, id: unknown): DuplicateIdError {
+  const cause = `another event has the id ${JSON.stringify(id)}`;
+  return new DuplicateIdError({
+    code: "DUPLICATE_ID",
+    detail: `${appended} of the command's ${count} events were appended: ${cause}`,
+    outcome: appended ? "unknown" : "definite",
+    retriable: false,
+  });
+}
+
 /** Whether a read has failed because its events are erased, compacted or past retention. */
 export function isGone(error: unknown): error is QuipuError {
   return error instanceof QuipuError && error.code === "OFFSET_OUT_OF_RANGE";
@@ -79,6 +94,7 @@ export function isGone(error: unknown): error is QuipuError {
 export function errorOf(problem: Problem): QuipuError {
   if (problem.status === 401 || problem.status === 403) return new AccessError(problem);
   if (problem.status === 404) return new NotFoundError(problem);
+  if (problem.code === "TAG_CONFLICT") return new TagConflictError(problem);
   if (problem.status === 412) return new ConflictError(problem);
   return problem.retriable ? new UnavailableError(problem) : new QuipuError(problem);
 }

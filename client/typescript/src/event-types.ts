@@ -1,4 +1,4 @@
-// The application's types of events, and the upcasts of their older shapes.
+// The application's types of events, their tags, and the upcasts of their older shapes.
 
 import { checkOptions } from "./arguments.js";
 import { ShapeError } from "./errors.js";
@@ -12,6 +12,8 @@ const SHAPE = "dataversion";
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- no type describes old shapes
 type Upcast = (data: any) => unknown;
 
+type TagsOf<Data = Untyped> = (data: Data) => readonly string[];
+
 /** Stands for the events of a client without `types`, and accepts a client with any. */
 // eslint-disable-next-line @typescript-eslint/no-explicit-any
 export type Untyped = any;
@@ -21,6 +23,9 @@ export type EventOf<Types> = Types extends EventTypes<infer E> ? E : never;
 
 /** An event that a client with the events `E` reads. */
 export type Read<E, Data = unknown> = unknown extends E ? Event<Data> : E;
+
+/** The name of one of the events `E`. */
+export type TypeOf<E> = unknown extends E ? string : E extends { type: infer Type } ? Type : never;
 
 /** An event that a client with the events `E` appends. */
 export type New<E, Data = unknown> = unknown extends E
@@ -36,26 +41,37 @@ type Union<Shapes> = {
 export class EventTypes<E = Untyped> {
   readonly #shapes: Map<unknown, Shape>;
   readonly #upcasts: Map<unknown, Upcast[] | undefined>;
+  readonly #tags: Map<unknown, TagsOf | undefined>;
   /** Only for the compiler. */
   declare readonly events?: E;
 
   /** @internal */
-  constructor(shapes: Record<string, Shape>, upcasts: Record<string, Upcast[] | undefined>) {
+  constructor(
+    shapes: Record<string, Shape>,
+    upcasts: Record<string, Upcast[] | undefined>,
+    tags: Record<string, TagsOf | undefined>,
+  ) {
     this.#shapes = new Map(Object.entries(shapes));
     this.#upcasts = new Map(Object.entries(upcasts));
-    const unknown = Object.keys(upcasts).find((type) => !this.#shapes.has(type));
-    if (unknown) throw new RangeError(`${unknown} has upcasts, but no shape`);
+    this.#tags = new Map(Object.entries(tags));
+    for (const [option, types] of Object.entries({ upcasts, tags })) {
+      const unknown = Object.keys(types).find((type) => !this.#shapes.has(type));
+      if (unknown) throw new RangeError(`${unknown} has ${option}, but no shape`);
+    }
   }
 
   /** @internal Refuses data that a reader would refuse. */
   encode(event: NewEvent | CloudEvent): NewEvent | CloudEvent {
     const shape = this.#shapes.get(event.type);
     if ("specversion" in event || !shape) return event;
+    let data;
     try {
-      fromJson(shape, parseJson(stringifyJson(event.data === undefined ? {} : event.data)));
+      data = fromJson(shape, parseJson(stringifyJson(event.data === undefined ? {} : event.data)));
     } catch (cause) {
       throw new ShapeError(`a new ${event.type}: ${(cause as Error).message}`, { cause });
     }
+    const tags = this.#tags.get(event.type)?.(data);
+    if (tags) event = { ...event, tags: [...new Set([tags, event.tags ?? []].flat())] };
     const count = this.#upcasts.get(event.type)?.length;
     return count ? { ...event, extensions: { ...event.extensions, [SHAPE]: count + 1 } } : event;
   }
@@ -84,12 +100,16 @@ export class EventTypes<E = Untyped> {
 
 /**
  * `shapes` describes the data of each type of event. A type's first upcast turns the JSON of its
- * first shape into that of its second, and so on.
+ * first shape into that of its second, and so on. A type's function in `tags` gets the data of
+ * each new event, and returns its tags.
  */
 export function eventTypes<const Shapes extends Record<string, Shape>>(
   shapes: Shapes,
-  options: { upcasts?: { [Type in keyof Shapes]?: Upcast[] } } = {},
+  options: {
+    upcasts?: { [Type in keyof Shapes]?: Upcast[] };
+    tags?: { [Type in keyof NoInfer<Shapes>]?: TagsOf<ValueOf<Shapes[Type]>> };
+  } = {},
 ): EventTypes<Union<Shapes>> {
-  checkOptions("eventTypes", options, "upcasts");
-  return new EventTypes(shapes, options.upcasts ?? {});
+  checkOptions("eventTypes", options, "upcasts tags");
+  return new EventTypes(shapes, options.upcasts ?? {}, options.tags ?? {});
 }

@@ -45,6 +45,8 @@ export interface NewEvent<Data = unknown> {
   /** Also the key, unless the append names one. */
   subject?: string;
   time?: Date | string;
+  /** What the event is about, such as `course:c1`. A topic with `tags=indexed` finds it by them. */
+  tags?: readonly string[];
   /** Default: the event that is being handled, or that of `causedBy(…)`. */
   causedBy?: Event;
   extensions?: Record<string, string | number | boolean>;
@@ -129,9 +131,11 @@ export function cloudEventOf(event: NewEvent | CloudEvent): CloudEvent {
   if ("specversion" in event) return { ...event };
   const { id = uuid(), source = "/typescript", data = {}, causedBy, extensions, ...rest } = event;
   for (const name of Object.keys(rest)) {
-    if (!["type", "subject", "time"].includes(name))
+    if (!["type", "subject", "time", "tags"].includes(name))
       throw new TypeError(`a NewEvent has no ${name}`);
   }
+  if (!rest.tags?.length) delete rest.tags;
+  else if (extensions && "tags" in extensions) throw new TypeError("tags is also an extension");
   const given = causedBy ?? currentCause();
   const cause: Partial<Event> | undefined = typeof given === "string" ? { id: given } : given;
   const trace = cause?.headers?.traceparent ?? cause?.headers?.ce_traceparent;
@@ -155,6 +159,7 @@ export function copyOf(event: Event): CloudEvent {
   const attributes = {
     ...Object.fromEntries(own.map(([name, value]) => [name.slice(3), value])),
     ...{ id, source, type, subject, time },
+    ...(event.tags && { tags: event.tags }),
     causationid: event.causationId,
     correlationid: event.correlationId,
     traceparent: headers.traceparent ?? headers.ce_traceparent,

@@ -20,6 +20,7 @@ export {
   PermanentError,
   QuipuError,
   ShapeError,
+  TagConflictError,
   UnavailableError,
 } from "./errors.js";
 export { type EventOf, eventTypes, type EventTypes } from "./event-types.js";
@@ -34,5 +35,6 @@ export { Projection, type ProjectionOptions } from "./projection.js";
 export { Repository, type RepositoryOptions } from "./repository.js";
 export { optional, type Shape } from "./shapes.js";
 export type { Snapshots } from "./snapshots.js";
+export type { Condition, Decider, Matches, Query, QueryItem, QueryOptions } from "./tags.js";
 export type { Ancestor, Topic } from "./topic.js";
 export type { ClientOptions } from "./transport.js";

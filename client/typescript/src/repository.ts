@@ -7,7 +7,7 @@ import { checkOptions } from "./arguments.js";
 import { areSame, Cache, copyOf, identityOf, type Known } from "./cache.js";
 import type { Client } from "./client.js";
 import { toBase64 } from "./encoding.js";
-import { ConflictError, DuplicateIdError, isGone, QuipuError, UnavailableError } from "./errors.js";
+import { ConflictError, isGone, onlyAppended, QuipuError, UnavailableError } from "./errors.js";
 import type { New, Read, Untyped } from "./event-types.js";
 import { type Appended, type CloudEvent, correlate, type State } from "./events.js";
 import { type Key, loadStored, type Stored } from "./keys.js";
@@ -215,7 +215,7 @@ export class Repository<S, Data = unknown, E = Untyped> {
     const isNew = (identity: string) => !seen.has(identity) && seen.add(identity);
     const twice = events.find(({ source, id }) => id && !isNew(JSON.stringify([source, id])));
     if (twice && (await this.client.describeTopic(this.topic)).settings.ids === "unique") {
-      throw only(0, events.length, twice.id);
+      throw onlyAppended(0, events.length, twice.id);
     }
   }
 
@@ -229,22 +229,12 @@ export class Repository<S, Data = unknown, E = Untyped> {
       // A retry that is too old for its offsets to be known was appended whole.
       if (placed.every(({ offset }) => offset === null || stored.delete(offset))) return;
     }
-    throw only(placed.length - duplicates.length, placed.length, duplicates[0].id);
+    throw onlyAppended(placed.length - duplicates.length, placed.length, duplicates[0].id);
   }
 }
 
 function ifGone(error: unknown): undefined {
   if (!isGone(error)) throw error;
-}
-
-function only(appended: number, count: number, id: unknown): DuplicateIdError {
-  const cause = `another event has the id ${JSON.stringify(id)}`;
-  return new DuplicateIdError({
-    code: "DUPLICATE_ID",
-    detail: `${appended} of the command's ${count} events were appended: ${cause}`,
-    outcome: appended ? "unknown" : "definite",
-    retriable: false,
-  });
 }
 
 /** @internal */

@@ -158,7 +158,7 @@ export class Scenario<E = Untyped> {
     const [name, { topic }] = [nameOf(part), part];
     const add = (to: Map<string, EventJson[]>, event: EventJson) =>
       to.set(name, [...(to.get(name) ?? []), event]);
-    const events = part.events.map(({ data, data_base64, ...attributes }) => {
+    const events = part.events.map(({ data, data_base64, tags, ...attributes }) => {
       const offset = this.#events.get(name)?.length ?? 0;
       const extensions = Object.entries(attributes).filter(
         ([it]) => it !== "specversion" && !ATTRIBUTES.includes(it),
@@ -167,6 +167,7 @@ export class Scenario<E = Untyped> {
         ...Object.fromEntries(ATTRIBUTES.map((it) => [it, attributes[it] ?? null])),
         ...{ topic, partition: 0, offset, key: name.slice(topic.length + 1), version: offset + 1 },
         ...{ time: attributes.time ?? new Date().toISOString(), data, data_base64 },
+        tags: typeof tags === "string" ? tags.split(",") : tags,
         headers: Object.fromEntries(extensions.map(([it, value]) => [`ce_${it}`, String(value)])),
       } as EventJson;
       add(this.#events, event);

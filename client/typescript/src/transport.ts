@@ -32,6 +32,8 @@ export interface Call {
   waitMs?: number;
   /** How much longer an attempt may take. It does not extend the time for retries. */
   workMs?: number;
+  /** Marks a POST that changes nothing, so that its outcome is never unknown. */
+  isRead?: boolean;
   signal?: AbortSignal;
   parseJson?: (text: string) => unknown;
 }
@@ -119,8 +121,8 @@ export class Transport {
       // Only a newer node can tell whether such an append is stored.
       const isTooOld = isUnknown && result.detail.includes(TOKEN_REFUSED);
       if (!(result.retriable || isTooOld) || performance.now() >= deadline) {
-        // A node recognises a retry BEFORE it checks the version.
-        isUnknown &&= result.code !== "KEY_VERSION_CONFLICT";
+        // A node recognises a retry BEFORE it checks the condition.
+        isUnknown &&= !["KEY_VERSION_CONFLICT", "TAG_CONFLICT"].includes(result.code);
         throw errorOf({ ...result, outcome: isUnknown ? "unknown" : "definite" });
       }
       this.#node = (node + 1) % this.#urls.length;
@@ -179,7 +181,8 @@ export class Transport {
       clearTimeout(timer);
       call.signal?.removeEventListener("abort", abort);
     }
-    return method === "GET" && "outcome" in result ? { ...result, outcome: "definite" } : result;
+    const isRead = method === "GET" || call.isRead;
+    return isRead && "outcome" in result ? { ...result, outcome: "definite" } : result;
   }
 }
 

@@ -93,6 +93,15 @@ const calls = {
       return true;
     });
   },
+  async book(topic: string, course: string, student: string, seats: number) {
+    const tags = [`course:${course}`, `student:${student}`];
+    const { events } = await client.decideByQuery(topic, [{ tags: tags.slice(0, 1) }], {
+      initial: () => 0,
+      evolve: (count) => count + 1,
+      decide: (count) => (count < seats ? [{ type: "booked", data: count, tags }] : []),
+    });
+    return events.length > 0;
+  },
   increment(topic: string, key: string) {
     const counters = new Repository<number, number>(
       client,

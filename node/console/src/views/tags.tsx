@@ -55,7 +55,8 @@ function Search({ path, params }: TabProps) {
     for (let left = PAGES_MAX; left && more && events.length < PAGE_ROWS; left--) {
       const bound = backward ? { before_offset: offset } : { from_offset: offset };
       const body = JSON.stringify({ query, backward, ...bound, limit: PAGE_ROWS - events.length });
-      const page = await send<TagPageJson>("POST", `${path}/tags/query`, { body, signal });
+      const call = { body, signal, isRead: true };
+      const page = await send<TagPageJson>("POST", `${path}/tags/query`, call);
       events.push(...page.events);
       [offset, more] = [backward ? page.start_offset : page.next_offset, page.more];
     }
