@@ -19,12 +19,16 @@ final class Call {
   /** How long the node may wait before it answers. */
   Duration waits = Duration.ZERO;
 
+  /** It changes nothing, so that its outcome is never unknown. */
+  boolean isRead;
+
   private final StringBuilder target;
 
   /** Each {@code %s} in the path stands for one of the names, which is encoded. */
   Call(String method, String path, String... names) {
     Object[] segments = Stream.of(names).map(Call::segment).toArray();
     this.method = method;
+    this.isRead = method.equals("GET");
     this.target = new StringBuilder("/v1/" + path.formatted(segments));
   }
 
@@ -58,6 +62,11 @@ final class Call {
 
   Call waits(Duration time) {
     waits = time;
+    return this;
+  }
+
+  Call onlyReads() {
+    isRead = true;
     return this;
   }
 

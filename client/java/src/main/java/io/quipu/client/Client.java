@@ -4,9 +4,11 @@ import java.util.List;
 import java.util.Map;
 import java.util.concurrent.CancellationException;
 import java.util.function.BiConsumer;
+import java.util.function.BiFunction;
 import java.util.function.BooleanSupplier;
 import java.util.function.Consumer;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import java.util.stream.Stream;
 import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.node.ArrayNode;
@@ -95,6 +97,17 @@ public final class Client implements AutoCloseable {
   }
 
   /**
+   * Appends all events once, or throws {@link QuipuException.TagConflict} if one in the topic
+   * matches the condition.
+   */
+  public Appended appendUnless(String topic, List<?> events, Condition condition) {
+    ObjectNode body = Json.object().set("events", Json.array(encode(events)));
+    body.set("condition", condition.toJson());
+    return Appended.of(
+        session.sendOnce(new Call("POST", "topics/%s/tags/append", topic).body(body)));
+  }
+
+  /**
    * Calls a command, and atomically appends the events that it gives to its decision. If an
    * aggregate that it has loaded changes meanwhile, the command is called again.
    */
@@ -110,6 +123,19 @@ public final class Client implements AutoCloseable {
     return Decision.untilStored(this, command);
   }
 
+  /**
+   * Folds the events that match a query, and appends what {@code decide} returns for that state. If
+   * another such event comes meanwhile, it starts again from {@code initial}.
+   */
+  public <S> Appended decideByQuery(
+      String topic,
+      List<QueryItem> query,
+      Supplier<S> initial,
+      BiFunction<S, Event, S> evolve,
+      Function<S, List<?>> decide) {
+    return new QueryDecision<>(initial, evolve, decide).untilStored(this, topic, query);
+  }
+
   /** Erases all events that a key has so far. Returns the erasure's id once they are hidden. */
   public long erase(String topic, CharSequence key) {
     return erase(topic, key, false);
@@ -118,8 +144,21 @@ public final class Client implements AutoCloseable {
   /** With {@code now}, the events also leave the files as soon as possible. */
   public long erase(String topic, CharSequence key, boolean now) {
     ObjectNode body = Json.object().put("key_base64", Json.base64(BinaryKey.bytesOf(key)));
-    Call call = new Call("POST", "topics/%s/erasures", topic).body(body.put("now", now));
-    return session.send(call).path("id").asLong();
+    return startErasure(topic, body.put("now", now));
+  }
+
+  /** Like {@link #erase}, for all events with a tag, whatever other tags they have. */
+  public long eraseTag(String topic, String tag) {
+    return eraseTag(topic, tag, false);
+  }
+
+  public long eraseTag(String topic, String tag, boolean now) {
+    return startErasure(topic, Json.object().put("tag", tag).put("now", now));
+  }
+
+  /** Returns the matching events of a topic with {@code tags=indexed}: all, or up to a limit. */
+  public Matches query(Query query) {
+    return query.run(session);
   }
 
   public Page page(Read read) {
@@ -212,6 +251,13 @@ public final class Client implements AutoCloseable {
 
   List<ObjectNode> encode(List<?> events) {
     return events.stream().map(session.types::encode).toList();
+  }
+
+  private long startErasure(String topic, ObjectNode body) {
+    return session
+        .send(new Call("POST", "topics/%s/erasures", topic).body(body))
+        .path("id")
+        .asLong();
   }
 
   private List<Event> decode(List<JsonNode> events) {

@@ -5,6 +5,7 @@ import java.time.OffsetDateTime;
 import java.time.format.DateTimeParseException;
 import java.util.Base64;
 import java.util.LinkedHashMap;
+import java.util.List;
 import java.util.Map;
 import tools.jackson.databind.JsonNode;
 
@@ -59,6 +60,11 @@ public final class Event {
 
   public String subject() {
     return text("subject");
+  }
+
+  /** What the event is about, such as {@code course:c1}. Never null. */
+  public List<String> tags() {
+    return Json.list(json.path("tags"), JsonNode::asString);
   }
 
   /** Null if Java can't parse it. */

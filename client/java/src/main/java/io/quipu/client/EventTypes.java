@@ -1,33 +1,47 @@
 package io.quipu.client;
 
+import java.util.Collection;
 import java.util.HashMap;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
+import java.util.Set;
+import java.util.function.Function;
 import java.util.function.UnaryOperator;
 import java.util.stream.Stream;
 import tools.jackson.databind.JsonNode;
 import tools.jackson.databind.node.ObjectNode;
 
-/** The application's classes of events, and the upcasts of their older shapes. Immutable. */
+/** The application's classes of events, their tags, and upcasts of older shapes. Immutable. */
 public final class EventTypes {
   /** The extension that numbers the shapes of a type. The first shape has none. */
   private static final String SHAPE = "dataversion";
 
   private final Map<String, Class<?>> classes;
   private final Map<String, List<UnaryOperator<ObjectNode>>> upcasts;
+  private final List<Tagging<?>> taggings;
+
+  private record Tagging<T>(Class<T> kind, Function<? super T, ? extends Collection<String>> tags) {
+    Collection<String> of(Object data) {
+      return kind.isInstance(data) ? tags.apply(kind.cast(data)) : List.of();
+    }
+  }
 
   private EventTypes(
-      Map<String, Class<?>> classes, Map<String, List<UnaryOperator<ObjectNode>>> upcasts) {
+      Map<String, Class<?>> classes,
+      Map<String, List<UnaryOperator<ObjectNode>>> upcasts,
+      List<Tagging<?>> taggings) {
     this.classes = classes;
     this.upcasts = upcasts;
+    this.taggings = taggings;
   }
 
   /** Takes classes with an {@link EventType}, and sealed interfaces of such classes. */
   public static EventTypes of(Class<?>... roots) {
     Map<String, Class<?>> classes = new HashMap<>();
     Stream.of(roots).forEach(root -> collect(root, classes));
-    return new EventTypes(classes, Map.of());
+    return new EventTypes(classes, Map.of(), List.of());
   }
 
   /** A class's first upcast turns the JSON of its first shape into the second, and so on. */
@@ -35,7 +49,17 @@ public final class EventTypes {
     String type = typeOf(kind);
     Map<String, List<UnaryOperator<ObjectNode>>> all = new HashMap<>(upcasts);
     all.put(type, Stream.concat(upcastsOf(type).stream(), Stream.of(upcast)).toList());
-    return new EventTypes(classes, all);
+    return new EventTypes(classes, all, taggings);
+  }
+
+  /** Adds tags to each new event of a class, or of any class that implements an interface. */
+  public <T> EventTypes withTags(
+      Class<T> kind, Function<? super T, ? extends Collection<String>> tags) {
+    if (classes.values().stream().noneMatch(kind::isAssignableFrom)) {
+      throw new IllegalArgumentException(kind.getName() + " is not among the client's types");
+    }
+    Stream<Tagging<?>> added = Stream.of(new Tagging<>(kind, tags));
+    return new EventTypes(classes, upcasts, Stream.concat(taggings.stream(), added).toList());
   }
 
   /** The CloudEvent of a NewEvent, of an object of these types, or of a CloudEvent as a map. */
@@ -50,7 +74,7 @@ public final class EventTypes {
     }
     if (classes.containsKey(type)) {
       // Refuses what a reader would refuse.
-      convert("a new " + type, json.path("data"), classes.get(type));
+      addTags(json, convert("a new " + type, json.path("data"), classes.get(type)));
       if (!upcastsOf(type).isEmpty()) {
         json.put(SHAPE, upcastsOf(type).size() + 1);
       }
@@ -81,6 +105,10 @@ public final class EventTypes {
     return new Event(json, convert(place, data, classes.get(type)));
   }
 
+  List<String> names() {
+    return classes.keySet().stream().sorted().toList();
+  }
+
   boolean isEvent(Object value) {
     return value instanceof NewEvent || value != null && classes.containsValue(value.getClass());
   }
@@ -99,6 +127,18 @@ public final class EventTypes {
       throw new IllegalArgumentException(kind.getName() + " has no @EventType");
     }
     return type.value();
+  }
+
+  private void addTags(ObjectNode event, Object data) {
+    Set<String> all = new LinkedHashSet<>();
+    taggings.forEach(it -> all.addAll(it.of(data)));
+    if (!all.isEmpty()) {
+      // As an extension, the event's own tags are one text.
+      JsonNode own = event.path("tags");
+      all.addAll(
+          own.isString() ? List.of(own.asString().split(",")) : Json.list(own, JsonNode::asString));
+      List.copyOf(all).forEach(event.putArray("tags")::add);
+    }
   }
 
   private String typeOf(Class<?> kind) {

@@ -1,6 +1,8 @@
 package io.quipu.client;
 
 import java.time.Instant;
+import java.util.Collection;
+import java.util.List;
 import java.util.Objects;
 import java.util.UUID;
 import tools.jackson.databind.node.ObjectNode;
@@ -46,6 +48,17 @@ public final class NewEvent {
 
   public NewEvent time(Instant time) {
     return extension("time", time.toString());
+  }
+
+  /** What the event is about, such as {@code course:c1}, beside the tags of its type. */
+  public NewEvent tags(String... tags) {
+    return tags(List.of(tags));
+  }
+
+  public NewEvent tags(Collection<String> tags) {
+    ObjectNode copy = Json.object().setAll(json);
+    List.copyOf(tags).forEach(copy.putArray("tags")::add);
+    return new NewEvent(tags.isEmpty() ? copy.without("tags") : copy, cause);
   }
 
   /** Default: the event that is being handled, or that of {@link Cause#run}. */

@@ -43,7 +43,10 @@ public class QuipuException extends RuntimeException {
     return switch (problem.path("status").asInt()) {
       case 401, 403 -> new Access(problem);
       case 404 -> new NotFound(problem);
-      case 412 -> new Conflict(problem);
+      case 412 ->
+          problem.path("code").asString().equals("TAG_CONFLICT")
+              ? new TagConflict(problem)
+              : new Conflict(problem);
       default ->
           problem.path("retriable").asBoolean()
               ? new Unavailable(problem)
@@ -81,6 +84,13 @@ public class QuipuException extends RuntimeException {
 
     public String key() {
       return problem().path("key").asString();
+    }
+  }
+
+  /** An event matches the condition of an append. Nothing was appended. */
+  public static final class TagConflict extends QuipuException {
+    TagConflict(ObjectNode problem) {
+      super(problem);
     }
   }
 

@@ -50,6 +50,7 @@ final class Session {
   private static final int TOKENS_MAX = 16;
 
   private static final int SEQUENCE_MAX = 32_767;
+  private static final Set<String> CONFLICTS = Set.of("KEY_VERSION_CONFLICT", "TAG_CONFLICT");
 
   final Duration timeout;
   final EventTypes types;
@@ -126,12 +127,12 @@ final class Session {
         onWarning.accept("the token " + token + " is dropped: " + detail);
         continue;
       }
-      isUnknown |= QuipuException.isUnknown(json) && !call.method.equals("GET");
+      isUnknown |= QuipuException.isUnknown(json) && !call.isRead;
       // Only a newer node can tell whether such an append is stored.
       boolean isTooOld = isUnknown && detail.contains(LOAD_TOKEN_REFUSED);
       if (!(json.path("retriable").asBoolean() || isTooOld) || isLate.getAsBoolean()) {
-        // A node recognises a retry BEFORE it checks the version.
-        isUnknown &= !json.path("code").asString().equals("KEY_VERSION_CONFLICT");
+        // A node recognises a retry BEFORE it checks the condition.
+        isUnknown &= !CONFLICTS.contains(json.path("code").asString());
         throw QuipuException.of(json.put("outcome", isUnknown ? "unknown" : "definite"));
       }
       node = (tried + 1) % urls.size();

@@ -8,6 +8,8 @@ import io.quipu.client.Commit;
 import io.quipu.client.Event;
 import io.quipu.client.NewEvent;
 import io.quipu.client.Part;
+import io.quipu.client.Query;
+import io.quipu.client.QueryItem;
 import io.quipu.client.QuipuException;
 import io.quipu.client.Read;
 import io.quipu.client.Repository;
@@ -91,7 +93,14 @@ public final class Driver {
       case "observe" -> nothing(() -> client.observe(first));
       case "create_topic" -> nothing(() -> createTopic(first, options));
       case "describe_topic" -> client.describeTopic(first);
-      case "erase" -> client.erase(first, key, options.path("now").asBoolean());
+      case "erase" ->
+          options.has("tag")
+              ? client.eraseTag(first, text(options, "tag"))
+              : client.erase(first, key, options.path("now").asBoolean());
+      case "query" -> Values.of(client.query(query(first, args.get(1), options)));
+      case "append_unless" ->
+          client.appendUnless(first, Values.events(args.get(1)), Values.condition(args.get(2)));
+      case "book" -> book(first, "course:" + key, args.get(2).asString(), args.get(3).asInt());
       case "append" -> client.append(Values.part(first, args.get(1), options));
       case "append_atomic" ->
           client.appendAtomic(
@@ -241,6 +250,36 @@ public final class Driver {
       it.append(accounts, payee, NewEvent.of("received", amount));
       return true;
     });
+  }
+
+  private boolean book(String topic, String course, String student, int seats) {
+    Function<Integer, List<?>> command =
+        count ->
+            count < seats
+                ? List.of(NewEvent.of("booked", count).tags(course, "student:" + student))
+                : List.of();
+    List<QueryItem> query = List.of(QueryItem.of(course));
+    return !client
+        .decideByQuery(topic, query, () -> 0, (it, _) -> it + 1, command)
+        .events()
+        .isEmpty();
+  }
+
+  private static Query query(String topic, JsonNode items, JsonNode options) {
+    Query query = Query.of(topic, Values.query(items));
+    for (Map.Entry<String, JsonNode> option : options.properties()) {
+      JsonNode it = option.getValue();
+      query =
+          switch (option.getKey()) {
+            case "from_offset" -> query.fromOffset(it.asLong());
+            case "before_offset" -> query.beforeOffset(it.asLong());
+            case "backward" -> query.backward();
+            case "limit" -> query.limit(it.asInt());
+            case "wait" -> query.waitFor(seconds(it));
+            default -> query;
+          };
+    }
+    return query;
   }
 
   private static Read read(JsonNode topics, JsonNode options) {

@@ -1,10 +1,13 @@
 package io.quipu.client.scenes;
 
 import io.quipu.client.BinaryKey;
+import io.quipu.client.Condition;
 import io.quipu.client.Event;
+import io.quipu.client.Matches;
 import io.quipu.client.NewEvent;
 import io.quipu.client.Page;
 import io.quipu.client.Part;
+import io.quipu.client.QueryItem;
 import io.quipu.client.Versioned;
 import java.time.Instant;
 import java.util.Arrays;
@@ -42,6 +45,17 @@ final class Values {
     return each(oneOrMany).map(it -> it.has("specversion") ? it : (Object) event(it)).toList();
   }
 
+  static List<QueryItem> query(JsonNode items) {
+    return each(items)
+        .map(it -> QueryItem.of(texts(it.path("tags"))).withTypes(texts(it.path("types"))))
+        .toList();
+  }
+
+  static Condition condition(JsonNode json) {
+    long from = json.get("from_offset").asLong();
+    return new Condition(query(json.get("query")), from, json.path("token").stringValue(null));
+  }
+
   static Map<String, Object> of(String name, Versioned<?> result) {
     return Map.of(name, of(result.value()), "version", result.version());
   }
@@ -62,11 +76,15 @@ final class Values {
                   it.ordered(),
                   it.complete(),
                   it.heldBackBy()));
+      case Matches it ->
+          fields(
+              "events start_offset next_offset more token",
+              Arrays.asList(it.events(), it.startOffset(), it.nextOffset(), it.more(), it.token()));
       case Event it -> {
         SEEN.put(String.valueOf(it.id()), it);
         yield fields(
             "topic partition offset key version id source type subject time causation_id"
-                + " correlation_id data headers error position appended_at complete_at",
+                + " correlation_id data headers error position appended_at complete_at tags",
             Arrays.asList(
                 it.topic(),
                 it.partition(),
@@ -85,7 +103,8 @@ final class Values {
                 it.error(),
                 it.position(),
                 it.appendedAt(),
-                it.completeAt()));
+                it.completeAt(),
+                it.tags()));
       }
       case null, default -> value;
     };
@@ -101,6 +120,7 @@ final class Values {
     JsonNode data = json.get("data");
     NewEvent event =
         NewEvent.of(json.get("type").asString(), data.has("bytes") ? bytes(data) : data);
+    event = event.tags(texts(json.path("tags")));
     event = json.hasNonNull("id") ? event.id(json.get("id").asString()) : event;
     event = json.hasNonNull("subject") ? event.subject(json.get("subject").asString()) : event;
     event =
