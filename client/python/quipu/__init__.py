@@ -1,11 +1,12 @@
 """A client of Quipu, the event store. `quipu.aio` has the same for asyncio.
 
-`_calls`, `_sql`, `_group`, `_repository`, `_decision` and `_projection` hold the logic once, as
-generators that yield requests.
+`_calls`, `_sql`, `_tags`, `_group`, `_repository`, `_decision` and `_projection` hold the logic
+once, as generators that yield requests.
 `_session` adds retries and failover, and `_login` renews tokens.
 `_urllib3` and `_aiohttp` do the I/O.
 `aio` has the public classes, and `_blocking` is generated from it.
 `_handlers`, `_progress` and `_dead_letters` run `process` for both, on asyncio.
+`eventsourcing` has the recorders for the library of that name.
 """
 
 from ._blocking import Client, Consumer, Decision, Projection, Repository
@@ -19,11 +20,13 @@ from ._errors import (
     QuipuError,
     QuipuWarning,
     ShapeError,
+    TagConflictError,
     UnavailableError,
 )
 from ._event_types import EventTypes
 from ._login import client_credentials
 from ._snapshots import Snapshots
+from ._tags import Condition, Matches, QueryItem
 from ._types import (
     Ancestor,
     Appended,
@@ -45,6 +48,7 @@ __all__ = [
     "Ancestor",
     "Appended",
     "Client",
+    "Condition",
     "ConflictError",
     "Consumer",
     "Decision",
@@ -54,6 +58,7 @@ __all__ = [
     "HeldBack",
     "KeyEvents",
     "KeyVersion",
+    "Matches",
     "NewEvent",
     "NotFoundError",
     "Page",
@@ -61,12 +66,14 @@ __all__ = [
     "PermanentError",
     "Placed",
     "Projection",
+    "QueryItem",
     "QuipuError",
     "QuipuWarning",
     "Repository",
     "ShapeError",
     "Snapshots",
     "State",
+    "TagConflictError",
     "Topic",
     "UnavailableError",
     "caused_by",

@@ -150,7 +150,7 @@ def append_after_load(
         if expected_version is not None:
             headers["If-Match"] = f'"{expected_version}"'
         answer = yield from self._call("POST", f"{path}/events", query, body, headers)
-    return _appended(answer)
+    return appended_of(answer)
 
 
 def append_atomic(
@@ -170,12 +170,19 @@ def append_atomic(
     with self._idempotency() as headers:
         request = {**(commit or {}), "parts": body}
         answer = yield from self._call("POST", "/v1/append", {}, request, headers)
-    return [_appended(part) for part in answer["parts"]]
+    return [appended_of(part) for part in answer["parts"]]
 
 
-def erase(self: Session, topic: str, key: Key, *, now: bool = False) -> Steps[int]:
-    """Erases all events that a key has so far. Returns the erasure's id once they are hidden."""
-    body = {"key_base64": _base64(key), "now": now}
+def erase(
+    self: Session, topic: str, key: Key | None = None, *, tag: str | None = None, now: bool = False
+) -> Steps[int]:
+    """Erases all events that a key or a tag has so far.
+
+    Returns the erasure's id once they are hidden.
+    """
+    if (key is None) == (tag is None):
+        raise TypeError("an erasure takes either a key or a tag")
+    body = {"tag": tag, "now": now} if key is None else {"key_base64": _base64(key), "now": now}
     answer = yield from self._call("POST", f"/v1/topics/{segment(topic)}/erasures", body=body)
     return int(answer["id"])
 
@@ -352,6 +359,12 @@ def key_bytes(key: Key) -> bytes:
     return key.encode() if isinstance(key, str) else key
 
 
+def appended_of(answer: Json) -> Appended:
+    fields = ("id", "partition", "offset", "duplicate")
+    placed = [Placed(*(event[name] for name in fields)) for event in answer["events"]]
+    return Appended(placed, answer["version"])
+
+
 def _differences(topic: Topic, partitions: int | None, settings: Mapping[str, str]) -> list[str]:
     """Leaves out the settings that the user lacks the permission to see."""
 
@@ -372,12 +385,6 @@ def _differences(topic: Topic, partitions: int | None, settings: Mapping[str, st
         for name, value in wanted.items()
         if value and name in actual and normal(actual[name]) != normal(value)
     ]
-
-
-def _appended(answer: dict[str, Any]) -> Appended:
-    fields = ("id", "partition", "offset", "duplicate")
-    placed = [Placed(*(event[name] for name in fields)) for event in answer["events"]]
-    return Appended(placed, answer["version"])
 
 
 def _search(

@@ -31,6 +31,10 @@ class ConflictError(QuipuError):
         return str(self.problem.get("key", ""))
 
 
+class TagConflictError(QuipuError):
+    """An event matches the condition of an append. Nothing was appended."""
+
+
 class DuplicateIdError(QuipuError):
     """A repository's command is no repeat, but `ids=unique` leaves some of its events out.
 
@@ -68,6 +72,8 @@ def client_problem(code: str, detail: str, outcome: str = "definite") -> dict[st
 
 
 def error_of(problem: dict[str, Any]) -> QuipuError:
+    if problem["code"] == "TAG_CONFLICT":
+        return TagConflictError(problem)
     by_status = {401: AccessError, 403: AccessError, 404: NotFoundError, 412: ConflictError}
     other = UnavailableError if problem["retriable"] else QuipuError
     return by_status.get(problem.get("status", 0), other)(problem)

@@ -1,14 +1,14 @@
 """The application's classes of events, and the upcasts of their older shapes."""
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
 from typing import Any
 
 from ._errors import ShapeError
 from ._json import from_json, is_record, to_json
-from ._types import Event, NewEvent
+from ._types import Event, NewEvent, listed
 
 # The extension that numbers the shapes of a type. The first shape has none.
 SHAPE = "dataversion"
@@ -20,17 +20,29 @@ class EventTypes:
         classes: Mapping[str, type],
         *,
         upcasts: Mapping[str, Sequence[Callable[[Any], Any]]] | None = None,
+        tags: Mapping[str, Callable[[Any], Iterable[str]]] | None = None,
     ) -> None:
         """`classes` has a dataclass or a model of pydantic for each type of event.
 
         A type's first upcast turns the JSON of its first shape into that of its second, and so on.
+        A type's function in `tags` gets the object of each new event, and returns its tags.
         """
         self._classes, self._upcasts = dict(classes), dict(upcasts or {})
+        self._tags = dict(tags or {})
         self._names = {kind: name for name, kind in classes.items()}
         if len(self._names) < len(classes) or not all(map(is_record, self._names)):
             raise TypeError("each type of event needs a dataclass or a model of its own")
         if unknown := self._upcasts.keys() - classes.keys():
             raise ValueError(f"{min(unknown)} has upcasts, but no class")
+        if unknown := self._tags.keys() - classes.keys():
+            raise ValueError(f"{min(unknown)} has tags, but no class")
+
+    def _name(self, kind: str | type) -> str:
+        if isinstance(kind, str):
+            return kind
+        if kind not in self._names:
+            raise TypeError(f"{kind!r} is not one of the client's `types`")
+        return self._names[kind]
 
     def _encode(self, event: object) -> object:
         """Refuses data that a reader would refuse: a dataclass does not check its fields."""
@@ -40,12 +52,15 @@ class EventTypes:
             return event
         data = to_json(event.data)
         try:
-            from_json(self._classes[event.type], json.loads(json.dumps(data)))
+            record = from_json(self._classes[event.type], json.loads(json.dumps(data)))
         except ValueError as error:
             raise ShapeError(f"a new {event.type}: {error}") from error
         upcasts = self._upcasts.get(event.type)
         shape = {SHAPE: len(upcasts) + 1} if upcasts else {}
-        return replace(event, data=data, extensions={**event.extensions, **shape})
+        tags = listed(event.tags)
+        if tags_of := self._tags.get(event.type):
+            tags = list(dict.fromkeys(listed(tags_of(record)) + tags))
+        return replace(event, data=data, tags=tags, extensions={**event.extensions, **shape})
 
     def _decode(self, event: Event) -> Event:
         if event.type is None or event.type not in self._classes:

@@ -226,7 +226,7 @@ class Aggregates[C: Session, S]:
         if twice := [id for (_, id), count in counts.items() if count > 1]:
             topic = yield from describe_topic(self._client, self._topic)
             if topic.settings.get("ids") == "unique":
-                raise _only(0, len(events), twice)
+                raise only_appended(0, len(events), twice)
 
     def _check_stored(self, key: Key, placed: list[Placed]) -> Steps[None]:
         """A topic with `ids=unique` leaves out each event whose id it knows, for whatever key."""
@@ -239,14 +239,15 @@ class Aggregates[C: Session, S]:
             stored = yield from load_stored(self._client, self._topic, key, 0)
             if len({it["offset"] for it in stored.events}.intersection(offsets)) == len(offsets):
                 return
-        raise _only(len(placed) - len(duplicates), len(placed), [it.id for it in duplicates])
+        ids = [it.id for it in duplicates]
+        raise only_appended(len(placed) - len(duplicates), len(placed), ids)
 
 
 def needs_another_load(error: QuipuError) -> bool:
     return isinstance(error, ConflictError) or TOKEN_REFUSED in str(error)
 
 
-def _only(appended: int, count: int, ids: list[str]) -> DuplicateIdError:
+def only_appended(appended: int, count: int, ids: list[str]) -> DuplicateIdError:
     detail = (
         f"{appended} of the command's {count} events were appended: "
         f"another event has the id {ids[0]!r}"

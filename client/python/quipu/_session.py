@@ -133,10 +133,12 @@ class Session:
         headers: Mapping[str, str] | None = None,
         wait: float = 0.0,
         work: float = 0.0,
+        is_read: bool = False,
     ) -> Steps[Any]:
         """Makes a call that is safe to repeat, and for which a node may wait `wait` seconds.
 
         An attempt may take `work` seconds more, which do not extend the time for retries.
+        `is_read` marks a POST that changes nothing, so that its outcome is never unknown.
         """
         pairs = [(name, value) for name, value in (query or {}).items() if value is not None]
         target = f"{path}?{urlencode(pairs)}" if pairs else path
@@ -162,12 +164,12 @@ class Session:
                 self._tokens.discard(token)
                 warn(f"the token {token} is dropped: {answer['detail']}")
                 continue
-            is_unknown |= answer["outcome"] == "unknown" and method != "GET"
+            is_unknown |= answer["outcome"] == "unknown" and method != "GET" and not is_read
             # Only a newer node can tell whether such an append is stored.
             is_too_old = is_unknown and TOKEN_REFUSED in answer["detail"]
             if not (answer["retriable"] or is_too_old) or time.monotonic() >= deadline:
-                # A node recognises a retry BEFORE it checks the version.
-                is_unknown &= answer["code"] != "KEY_VERSION_CONFLICT"
+                # A node recognises a retry BEFORE it checks the condition.
+                is_unknown &= answer["code"] not in ("KEY_VERSION_CONFLICT", "TAG_CONFLICT")
                 raise error_of(answer | {"outcome": "unknown" if is_unknown else "definite"})
             self._node = (node + 1) % len(self._urls)
             yield next(pauses)

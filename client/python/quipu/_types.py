@@ -2,7 +2,7 @@
 
 import uuid
 from base64 import b64decode, b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import KW_ONLY, dataclass, field
@@ -41,6 +41,7 @@ class Event:
     appended_at: datetime | None = None
     complete_at: str | None = None
     """In an atomic append: a reader has all of its events once it has passed this token."""
+    tags: list[str] = field(default_factory=list)
 
 
 @dataclass(frozen=True)
@@ -56,6 +57,8 @@ class NewEvent:
     subject: str | uuid.UUID | None = None
     """Also the key, unless the append names one."""
     time: datetime | None = None
+    tags: Sequence[str] = ()
+    """What the event is about, such as `course:c1`. `query` finds it by them."""
     caused_by: Event | None = None
     """Default: the event that is being handled, or that of `with caused_by(…)`."""
     extensions: Mapping[str, str | int | bool] = field(default_factory=dict)
@@ -188,6 +191,7 @@ def event_of(json: Json) -> Event:
         position=json.get("position"),
         appended_at=appended_at and datetime.fromisoformat(appended_at),
         complete_at=json.get("complete_at"),
+        tags=json.get("tags", []),
     )
 
 
@@ -206,6 +210,7 @@ def cloud_event_of(event: object) -> Json:
         "type": event.type,
         "subject": event.subject,
         "time": event.time and rfc3339(event.time),
+        "tags": listed(event.tags) or None,
     }
     cause = event.caused_by or CAUSE.get()
     if isinstance(cause, str):
@@ -233,6 +238,7 @@ def copy_of(event: Event) -> Json:
         "correlationid": event.correlation_id,
         "traceparent": event.headers.get("traceparent") or attributes.get("traceparent"),
         "datacontenttype": event.headers.get("content-type"),
+        "tags": list(event.tags) or attributes.get("tags"),
     }
     copy = {name: value for name, value in copy.items() if value is not None}
     if isinstance(event.data, bytes):
@@ -246,6 +252,12 @@ def correlate(events: list[Json]) -> None:
         for event in events:
             if "traceparent" not in event:
                 event.setdefault("correlationid", first)
+
+
+def listed(items: Any) -> list[Any]:
+    """One item or several. A text is one item, and not its characters."""
+    is_one = isinstance(items, str | type) or not isinstance(items, Iterable)
+    return [items] if is_one else list(items)
 
 
 def rfc3339(time: datetime) -> str:

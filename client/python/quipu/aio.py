@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from functools import partial, wraps
 from typing import Any, Concatenate, Self, Unpack
 
-from . import _calls, _sql
+from . import _calls, _sql, _tags
 from ._aiohttp import Handler, Transport
 from ._calls import LONG_POLL_SECONDS, Key, ReadOptions, Topics
 from ._decision import Changes, decide_until_stored
@@ -14,7 +14,7 @@ from ._handlers import ProcessOptions, Stop
 from ._projection import Projector
 from ._repository import Aggregates, Decide
 from ._session import Request, Session, Steps, show_result_type
-from ._types import Event, KeyVersion, State
+from ._types import Appended, Event, KeyVersion, State
 
 __all__ = ["Client", "Consumer", "Decision", "Projection", "Repository"]
 
@@ -45,6 +45,8 @@ class Client(Transport):
     get = _method(_calls.get)
     trace = _method(_calls.trace)
     sql = _method(_sql.sql)
+    query = _method(_tags.query)
+    append_unless = _method(_tags.append_unless)
 
     def read(self, topic: Topics, **options: Unpack[ReadOptions]) -> AsyncIterator[Event]:
         """Yields the events that match `where`, up to the end of one topic or several."""
@@ -81,6 +83,20 @@ class Client(Transport):
 
         result: T = await self._run(decide_until_stored(partial(Decision, self), call))
         return result
+
+    async def decide_by_query[S](
+        self,
+        topic: str,
+        query: _tags.Query,
+        initial: S,
+        evolve: Callable[[S, Event], S],
+        decide: Decide[S],
+    ) -> Appended:
+        """Folds the events that match `query`, and appends what `decide` returns for that state.
+
+        If another such event comes meanwhile, both functions are called again, from `initial`.
+        """
+        return await self._run(_tags.decide_by_query(self, topic, query, initial, evolve, decide))
 
     async def process(self, topic: str, handle: Handler, **options: Unpack[ProcessOptions]) -> None:
         """Calls `handle` for a group's events until `stop` is set, at least once.

@@ -17,7 +17,7 @@ from ._blocking import Client
 from ._event_types import EventTypes
 from ._json import is_record
 from ._session import Request, Response
-from ._types import Json, text_or_bytes
+from ._types import Json, listed, text_or_bytes
 
 __all__ = ["Node", "Scenario"]
 
@@ -157,6 +157,7 @@ class Scenario:
         for new in part["events"]:
             events = self._events.setdefault(name, [])
             event = {it: new.get(it) for it in (*ATTRIBUTES, "data", "data_base64")}
+            event["tags"] = listed(new.get("tags") or ())
             headers = {f"ce_{it}": str(value) for it, value in new.items() if it not in event}
             event["time"] = event["time"] or datetime.now(UTC).isoformat()
             event |= {"topic": part["topic"], "key": _topic_and_key(name)[1], "headers": headers}
