@@ -132,7 +132,8 @@ public final class Client implements AutoCloseable {
       List<QueryItem> query,
       Supplier<S> initial,
       BiFunction<S, Event, S> evolve,
-      Function<S, List<?>> decide) {
+      Function<S, List<? extends Object>> decide) {
+    // With List<?>, Kotlin can't infer the type of an emptyList().
     return new QueryDecision<>(initial, evolve, decide).untilStored(this, topic, query);
   }
 

@@ -58,7 +58,8 @@ public final class Repository<S> {
    * Appends the events that {@code decide} returns for the current state, and returns the new
    * version. After a conflict it loads and calls {@code decide} again.
    */
-  public long execute(CharSequence key, Function<S, List<?>> decide) {
+  public long execute(CharSequence key, Function<S, List<? extends Object>> decide) {
+    // With List<?>, Kotlin can't infer the type of an emptyList().
     BooleanSupplier isLate = Backoff.deadline(client.session.timeout);
     OptionalLong version = executeUnconfirmed(key, decide);
     Backoff backoff = new Backoff(Decision.RETRY_MILLIS_MAX);
