@@ -16,7 +16,14 @@ impl ServiceGenerator for Services {
             .codec_path("crate::codec::Codec")
             .generate_default_stubs(matches!(
                 service.name.as_str(),
-                "Admin" | "Commands" | "Data" | "Keys" | "Order" | "Queries" | "Transactions"
+                "Admin"
+                    | "Commands"
+                    | "Data"
+                    | "Keys"
+                    | "Order"
+                    | "Queries"
+                    | "Tags"
+                    | "Transactions"
             ))
             .service_generator()
             .generate(service, code);
@@ -31,6 +38,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "quipu/v1/data.proto",
         "quipu/v1/keys.proto",
         "quipu/v1/commands.proto",
+        "quipu/v1/tags.proto",
         "quipu/v1/queries.proto",
         "quipu/v1/order.proto",
         "quipu/v1/groups.proto",

@@ -48,7 +48,7 @@ impl Connection {
         match self.on_command_stream(|| Call::Load(read.clone())).await {
             Some(Ok(Answer::Loaded(loaded))) => return Ok(Response::new(loaded)),
             Some(Ok(Answer::Error(error))) => return Err(status_of_error(&error)),
-            Some(Ok(Answer::Appended(_)) | Err(_)) | None => {}
+            Some(Ok(Answer::Appended(_) | Answer::Tagged(_)) | Err(_)) | None => {}
         }
         if !lock(&self.streams.commands.0).is_unsupported {
             match Box::pin(client(self.channel.clone()).load(read.clone())).await {
@@ -84,7 +84,10 @@ impl Connection {
     }
 
     /// Returns `None` if the call has had no effect, and must be a unary one.
-    async fn on_command_stream(&self, call: impl FnOnce() -> Call) -> Option<Reply<Answer>> {
+    pub(crate) async fn on_command_stream(
+        &self,
+        call: impl FnOnce() -> Call,
+    ) -> Option<Reply<Answer>> {
         if let Some(node) = &self.local {
             return Some(Ok(node.serve(call()).await));
         }
@@ -113,7 +116,7 @@ pub(crate) fn appended(answer: Answer) -> Result<Response<AppendResponse>, Statu
     match answer {
         Answer::Appended(appended) => Ok(Response::new(appended)),
         Answer::Error(error) => Err(status_of_error(&error)),
-        Answer::Loaded(_) => Err(unanswered()),
+        Answer::Loaded(_) | Answer::Tagged(_) => Err(unanswered()),
     }
 }
 

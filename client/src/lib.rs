@@ -128,6 +128,7 @@ mod routing;
 mod shared_stream;
 mod socket;
 mod status;
+mod tags;
 mod token_source;
 
 pub use admin::{
@@ -135,7 +136,9 @@ pub use admin::{
     NodeReport, NodeStatus, Partition, PartitionMove, PlannedChange, RebalancePlan, Removal,
     Replica, ReplicaMove, ReplicaRole, Severity, Standing, Topic, TopicSummary, VoterLag,
 };
-pub use aggregate::{Aggregate, Decision, Loaded, Moment, Repository, RepositoryError, Snapshots};
+pub use aggregate::{
+    Aggregate, Decider, Decision, Loaded, Moment, Repository, RepositoryError, Snapshots,
+};
 pub use append::{AppendOptions, Appended};
 pub use atomic::{AtomicAppend, AtomicAppended};
 pub use batches::FetchedBatches;
@@ -180,6 +183,7 @@ pub use producer::{Delivery, Producer, ProducerConfig, RecordMetadata};
 pub use projection::{Projection, ProjectionError, ReadModel};
 pub use quipu_batch::{Envelope, Header, ProducerIdentity, RecordView};
 pub use quipu_event as event;
+pub use quipu_event::{TagItem, TagQuery};
 pub use quipu_proto::v1::{
     BackupGap, BackupStatus, DescribeIntegrityResponse, Erasure, ProveRequest, RestoreOptions,
     RestoreProgress, RestoreRequest,
@@ -187,6 +191,7 @@ pub use quipu_proto::v1::{
 pub use quipu_secure::Secret;
 pub use read::{FetchOptions, Fetched, Offsets, Position, ReadLevel};
 pub use record::{AppendRecord, ConsumedRecord, ProduceRecord, TopicPartition};
+pub use tags::{TagCondition, TagOptions, TagPage};
 pub use token_source::TokenSource;
 #[doc(hidden)]
 pub use {command_stream::LocalNode, dead_letters::index as letter_index, events::json::JsonParts};

@@ -12,13 +12,26 @@ use tonic::Status;
 use tonic::codec::{self, DecodeBuf};
 use tonic_prost::{ProstCodec, ProstDecoder, ProstEncoder};
 
-use crate::v1::{AppendAfterLoadRequest, AppendRequest, AppendStreamRequest, CommandStreamRequest};
+use crate::v1::{
+    AppendAfterLoadRequest, AppendIfRequest, AppendRequest, AppendStreamRequest,
+    CommandStreamRequest, QueryTagsRequest,
+};
 
 /// Limit on an append's fields at all depths: ten times what the most expected versions need.
 const APPEND_FIELDS_MAX: usize = 30_000;
 
-/// Field numbers of the nested messages: `append` up to twice, and then `expect_versions`.
-const NESTED: [u32; 3] = [2, 2, 6];
+/// The messages whose fields are counted.
+#[derive(Clone, Copy)]
+enum Counted {
+    Command,
+    /// Has an append as its field 2.
+    Wrapper,
+    Append,
+    AppendIf,
+    /// Has the items of a query as its field 2.
+    Query,
+    Flat,
+}
 
 #[derive(Debug)]
 pub(crate) struct Codec<T, U>(ProstCodec<T, U>);
@@ -65,31 +78,47 @@ impl<U: Message + Default + 'static> codec::Decoder for Decoder<U> {
 }
 
 fn has_too_many_fields<U: 'static>(message: &[u8]) -> bool {
-    let nested = match TypeId::of::<U>() {
-        id if id == TypeId::of::<CommandStreamRequest>() => &NESTED[..],
-        id if id == TypeId::of::<AppendAfterLoadRequest>() => &NESTED[1..],
-        id if id == TypeId::of::<AppendStreamRequest>() => &NESTED[1..],
-        id if id == TypeId::of::<AppendRequest>() => &NESTED[2..],
+    let kind = match TypeId::of::<U>() {
+        id if id == TypeId::of::<CommandStreamRequest>() => Counted::Command,
+        id if id == TypeId::of::<AppendAfterLoadRequest>() => Counted::Wrapper,
+        id if id == TypeId::of::<AppendStreamRequest>() => Counted::Wrapper,
+        id if id == TypeId::of::<AppendRequest>() => Counted::Append,
+        id if id == TypeId::of::<AppendIfRequest>() => Counted::AppendIf,
+        id if id == TypeId::of::<QueryTagsRequest>() => Counted::Query,
         _ => return false,
     };
     let mut count = 0;
-    count_fields(message, nested, &mut count);
+    count_fields(message, kind, &mut count);
     count > APPEND_FIELDS_MAX
 }
 
+impl Counted {
+    /// The message in a field.
+    fn nested(self, number: u32) -> Option<Counted> {
+        match (self, number) {
+            (Self::Command, 2) => Some(Self::Wrapper),
+            (Self::Command, 4) | (Self::AppendIf, 1) => Some(Self::Query),
+            (Self::Command, 5) => Some(Self::AppendIf),
+            (Self::Wrapper | Self::AppendIf, 2) => Some(Self::Append),
+            (Self::Append, 6) | (Self::Query, 2) => Some(Self::Flat),
+            _ => None,
+        }
+    }
+}
+
 /// Counts fields until it passes the limit or reaches malformed bytes, where decoding stops too.
-fn count_fields(mut message: &[u8], nested: &[u32], count: &mut usize) -> Option<()> {
+fn count_fields(mut message: &[u8], kind: Counted, count: &mut usize) -> Option<()> {
     while !message.is_empty() && *count <= APPEND_FIELDS_MAX {
         *count += 1;
         match decode_key(&mut message).ok()? {
-            (number, WireType::LengthDelimited) if nested.first() == Some(&number) => {
+            (number, WireType::LengthDelimited) if let Some(nested) = kind.nested(number) => {
                 let length = usize::try_from(decode_varint(&mut message).ok()?).ok()?;
-                count_fields(message.split_off(..length)?, &nested[1..], count)?;
+                count_fields(message.split_off(..length)?, nested, count)?;
             }
             // The fields inside a group are counted one by one.
             (_, WireType::StartGroup | WireType::EndGroup) => {}
-            (number, kind) => {
-                skip_field(kind, number, &mut message, DecodeContext::default()).ok()?
+            (number, wire_type) => {
+                skip_field(wire_type, number, &mut message, DecodeContext::default()).ok()?
             }
         }
     }

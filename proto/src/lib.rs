@@ -91,6 +91,22 @@ impl v1::AppendAfterLoadRequest {
     }
 }
 
+impl v1::AppendIfRequest {
+    /// Whether the request is within [`UNORDERED_BYTES_MAX`], so that `CommandStream` takes it.
+    #[must_use]
+    pub fn is_small(&self) -> bool {
+        prost::Message::encoded_len(self) <= UNORDERED_BYTES_MAX
+    }
+}
+
+impl v1::QueryTagsRequest {
+    /// Whether `CommandStream` takes the request: it is as small as an append, and does not wait.
+    #[must_use]
+    pub fn is_small(&self) -> bool {
+        self.max_wait_ms == 0 && prost::Message::encoded_len(self) <= UNORDERED_BYTES_MAX
+    }
+}
+
 impl std::fmt::Display for v1::Hold {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let v1::Hold { topic, partition, .. } = self;

@@ -28,6 +28,27 @@ impl Admin {
         erased.await.map_err(|error| about_topic(topic, error))
     }
 
+    /// Like [`erase`](Self::erase), for the events that have a tag.
+    ///
+    /// # Errors
+    /// As that. `NOT_SUPPORTED` for a topic with `keys=indexed`, or below feature level 12.
+    pub async fn erase_tag(
+        &self,
+        topic: &str,
+        tag: &str,
+        now: bool,
+    ) -> Result<v1::Erasure, AdminError> {
+        let request = &v1::EraseTagRequest { topic: topic.to_owned(), tag: tag.to_owned(), now };
+        let shared = &self.client.shared;
+        let erased =
+            shared.call(&Target::Any, shared.call_policy(false), |connection| async move {
+                crate::tags::tags_client(connection.channel)
+                    .erase(self.with_timeout(request.clone()))
+                    .await
+            });
+        erased.await.map_err(|error| about_topic(topic, AdminError::Call(error)))
+    }
+
     /// Says that `topic` has copies of events of the `origins`, so that their erasures and
     /// permissions apply to it. Returns `false` if the cluster is below feature level 10.
     ///

@@ -2,10 +2,12 @@
 //! concurrency control.
 //!
 //! The events are the source of truth. A `snapshot` or the `cache` only saves reading the older
-//! ones. `command` changes one aggregate, and `decision` several.
+//! ones. `command` changes one aggregate, and `decision` several. `decider` builds a state from
+//! the events of a query by tags instead.
 
 mod cache;
 mod command;
+mod decider;
 mod decision;
 mod snapshot;
 mod speculation;
@@ -14,6 +16,7 @@ use bytes::Bytes;
 use quipu_event::{Event, EventError};
 
 use self::cache::Cache;
+pub use self::decider::Decider;
 pub use self::decision::Decision;
 use crate::client::Client;
 use crate::error::{AdminError, AppendError, Code, ErrorCode, ReadError};

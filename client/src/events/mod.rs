@@ -47,7 +47,7 @@ fn data_client(connection: Connection) -> DataClient<crate::connections::Channel
 }
 
 /// Converts the events of a response, and checks that they are in order and within `offsets`.
-fn records_of(
+pub(crate) fn records_of(
     topic: &str,
     partition: u32,
     offsets: Range<u64>,

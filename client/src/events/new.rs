@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use quipu_batch::{Envelope, Header, RecordView, names};
+use quipu_event::{TagError, check_tag};
 
 use crate::record::{AppendRecord, ConsumedRecord, ProduceRecord};
 
@@ -51,6 +52,25 @@ impl NewEvent {
     pub fn subject(mut self, subject: impl Into<Bytes>) -> NewEvent {
         let subject = self.0.key.insert(subject.into()).clone();
         self.header(names::SUBJECT, subject)
+    }
+
+    /// Adds tags, by which a topic with `tags=indexed` finds the event.
+    ///
+    /// # Errors
+    /// If a tag is empty, too long, or has a comma, which would make two tags of it.
+    pub fn tags(
+        mut self,
+        tags: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<NewEvent, TagError> {
+        let known = self.0.headers.iter().rfind(|header| header.name == names::TAGS);
+        let mut list = known.and_then(|header| header.value.clone()).unwrap_or_default().to_vec();
+        for tag in tags {
+            check_tag(tag.as_ref())?;
+            list.extend((!list.is_empty()).then_some(b','));
+            list.extend(tag.as_ref().bytes());
+        }
+        self.set(names::TAGS, (!list.is_empty()).then(|| list.into()));
+        Ok(self)
     }
 
     /// Sets the event's data, with the content type `application/json`.

@@ -13,6 +13,7 @@ use quipu_batch::{Envelope, Header, Record, RecordView, names};
 
 use crate::json::{self, Lookup, NotJsonError};
 use crate::mapping::{Attribute, Mapping};
+use crate::path::Path;
 use crate::schemas::{Encoded, NoSchemas, Schemas};
 use crate::structured::{CONTENT_TYPE, SPEC_VERSION, Structured, bytes_of, event_format};
 use crate::time::{rfc3339, time_ms};
@@ -255,11 +256,12 @@ impl<'a> Event<'a> {
     }
 
     fn attribute_in_value(&self, attribute: Attribute) -> Option<Cow<'_, [u8]>> {
-        let mapped = || {
-            let path = self.mapping.path(attribute)?;
-            json::scalar(self.search(|data| path.lookup(data))?).map(bytes_of)
-        };
+        let mapped = || json::scalar(self.json_by(self.mapping.path(attribute)?)?).map(bytes_of);
         self.member(attribute.header().trim_start_matches("ce_")).or_else(mapped)
+    }
+
+    pub(crate) fn json_by(&self, path: &Path) -> Option<&str> {
+        self.search(|data| path.lookup(data))
     }
 
     /// Returns an attribute of an event in structured mode.

@@ -103,6 +103,15 @@ pub(crate) fn scalar(json: &str) -> Option<Cow<'_, str>> {
     }
 }
 
+/// Visits a [`scalar`], or those in an array. `json` must be valid.
+pub(crate) fn for_each_scalar<'a>(json: &'a str, mut visit: impl FnMut(Cow<'a, str>)) {
+    scalar(json).into_iter().for_each(&mut visit);
+    Scanner { text: json, at: 0 }.items(b'[', b']', |scanner| {
+        scalar(scanner.value()?).into_iter().for_each(&mut visit);
+        Some(())
+    });
+}
+
 /// Checks that only white space follows the value that `scan` skips.
 #[inline]
 fn whole<'a>(

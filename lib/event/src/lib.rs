@@ -5,6 +5,7 @@
 //!
 //! - `event` finds attributes and data; `structured` reads CloudEvents' structured mode.
 //! - `mapping` has a topic's paths to the attributes in plain JSON; `path` is one of them.
+//! - `tags` reads an event's tags, and matches them with queries.
 //! - `schemas` recognises values that need a schema from a registry.
 //! - `json` finds a field without parsing the rest; `time` parses times.
 
@@ -16,6 +17,7 @@ mod mapping;
 mod path;
 mod schemas;
 mod structured;
+mod tags;
 #[cfg(test)]
 mod tests;
 mod time;
@@ -26,4 +28,7 @@ pub use mapping::{Attribute, Mapping};
 pub use path::{Path, PathError};
 pub use schemas::{ENCODED_BYTES_MAX, Encoded, Schemas};
 pub use structured::{event_format, is_json_type};
+pub use tags::{
+    TAG_BYTES_MAX, TAGS_MAX, TagError, TagItem, TagPaths, TagQuery, check_tag, split_tags,
+};
 pub use time::{as_rfc3339, rfc3339, rfc3339_ms, time_ms};

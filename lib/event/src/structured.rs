@@ -80,7 +80,14 @@ impl<'a> Structured<'a> {
     }
 
     pub(crate) fn attribute(&self, name: &str) -> Option<Cow<'a, str>> {
-        json::scalar(self.members.get(name)?.get())
+        let json = self.members.get(name)?.get();
+        if name == "tags" && json.starts_with('[') {
+            // CloudEvents has no lists, but producers write one all the same.
+            let mut tags = Vec::new();
+            json::for_each_scalar(json, |tag| tags.push(tag));
+            return Some(tags.join(",").into());
+        }
+        json::scalar(json)
     }
 
     /// All attributes, extensions included.

@@ -328,6 +328,14 @@ fn check_name(name: &str) -> Result<(), EventError> {
 fn attribute(name: &str, raw: &RawValue) -> Result<(Bytes, bool), EventError> {
     match raw.get().as_bytes().first() {
         Some(b'"') => Ok((Bytes::from(text_of(name, raw)?), false)),
+        Some(b'[') if name == "tags" => {
+            let Ok(tags) = serde_json::from_str::<Vec<String>>(raw.get()) else {
+                return invalid("`tags` is a list of strings");
+            };
+            let checked = tags.iter().try_for_each(|tag| quipu_event::check_tag(tag));
+            checked.or_else(|error| invalid(error.to_string()))?;
+            Ok((tags.join(",").into(), false))
+        }
         Some(b'{' | b'[') => invalid(format!(
             "attribute `{name}` is an object or a list; CloudEvents allows strings, numbers and \
              booleans, anything else belongs into `data`"

@@ -20,7 +20,9 @@ impl ReplicaHost {
 
     /// The rules by which the events of a topic are read.
     pub fn event_rules(&self, metadata: &MetadataState, config: &TopicConfig) -> EventRules {
-        EventRules::new(metadata.level(), config.event_mapping(), self.schema_registry(metadata))
+        let (mapping, schemas) = (config.event_mapping(), self.schema_registry(metadata));
+        let rules = EventRules::new(metadata.level(), mapping, schemas);
+        if config.has_tags() { rules.with_tags(config.events.indexed) } else { rules }
     }
 
     /// `None` if the partition has nothing to do with the cleaner.

@@ -1,7 +1,8 @@
 //! The structures of a partition's event index, and their encoding (docs/formats/event-index.md).
 //!
 //! The index is a list of sorted runs, as in an LSM tree. A run covers a range of offsets. It has
-//! one posting for each id, cause and correlation or trace id of those events, split into pages.
+//! one posting for each id, cause and correlation or trace id of those events, or for their types
+//! and tags, split into pages.
 //! Small runs are merged into large ones, so a search reads one page from each of a few runs. One
 //! RocksDB row per posting would cost several times the disk space and work, and retention could
 //! not delete such rows by range.
@@ -12,7 +13,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quipu_event::{Attribute, Event, Links, Mapping, Path};
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::codec::{DecodeError, Reader, Writer};
 use crate::features::FeatureLevel;
@@ -40,6 +41,10 @@ pub enum Role {
     Cause,
     /// The event's correlation id or trace id.
     Correlation,
+    /// One of the event's tags.
+    Tag,
+    /// The event's type, in a topic with tags.
+    Type,
 }
 
 /// An index entry: 38 bits of a value's hash, 2 of its role, and 24 of the event's offset relative
@@ -94,8 +99,16 @@ pub fn rules_hash(level: FeatureLevel, mapping: &Mapping, registry: Option<&str>
     xxh3_64(format!("{}\n{registry}", paths.join("\n")).as_bytes()).max(1)
 }
 
+/// Like [`rules_hash`], for a topic with tags. `links` is that hash if it also has `events=indexed`.
+#[must_use]
+pub fn tag_rules_hash(links: Option<u64>, mapping: &Mapping, registry: Option<&str>) -> u64 {
+    let path = mapping.path(Attribute::Type).map(Path::to_string).unwrap_or_default();
+    let registry = registry.filter(|_| !path.is_empty()).unwrap_or_default();
+    xxh3_64(format!("tags\n{}\n{path}\n{registry}", links.unwrap_or(0)).as_bytes()).max(1)
+}
+
 impl Role {
-    /// All indexed values of an event, with their roles. An event whose id can't be read has the
+    /// The id and the links of an event, with their roles. An event whose id can't be read has the
     /// empty id, so that a search can report it.
     pub fn all_of<'a>(
         event: &Event<'_>,
@@ -119,13 +132,17 @@ impl Posting {
     /// The posting for a value at relative offset 0.
     #[must_use]
     pub fn of(role: Role, value: &[u8]) -> Posting {
-        let role = match role {
-            Role::Id => 0,
-            Role::Cause => 1,
-            Role::Correlation => 2,
+        let (role, seed) = match role {
+            Role::Id => (0, 0),
+            Role::Cause => (1, 0),
+            Role::Correlation => (2, 0),
+            Role::Tag => (3, 0),
+            Role::Type => (3, 1),
         };
-        let hash = xxh3_64(value) >> (OFFSET_BITS + ROLE_BITS);
-        Posting((hash << ROLE_BITS | role) << OFFSET_BITS)
+        let hash = xxh3_64_with_seed(value, seed) >> (OFFSET_BITS + ROLE_BITS);
+        // Only the last role can reach `END`.
+        let term = (hash << ROLE_BITS | role) % (u64::MAX >> OFFSET_BITS);
+        Posting(term << OFFSET_BITS)
     }
 
     /// This posting at another relative offset, which must be less than [`RUN_OFFSETS_MAX`].

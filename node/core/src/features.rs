@@ -15,7 +15,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 use crate::ids::{InvalidNameError, NodeVersion};
 
 /// The levels that this build reads and writes.
-pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(11) };
+pub const SUPPORTED: FeatureRange = FeatureRange { min: FeatureLevel(1), max: FeatureLevel(12) };
 
 /// Every level this build knows, from the first.
 pub const LEVELS: &[LevelNotes] = &[
@@ -76,6 +76,11 @@ pub const LEVELS: &[LevelNotes] = &[
         adds: "one order of all partitions, the version of a key in any read, conditions that a \
                topic's events must meet, placement by racks, automatic and cancelled moves, \
                OpenID Connect",
+    },
+    LevelNotes {
+        level: FeatureLevel(12),
+        release: "0.5",
+        adds: "queries, conditions and erasures by tags",
     },
 ];
 
@@ -182,6 +187,9 @@ impl FeatureLevel {
     pub const SQL_COPY: FeatureLevel = FeatureLevel(11);
     /// Rules and quotas may name the users and groups of issuers, and nodes pass their logins on.
     pub const ISSUERS: FeatureLevel = FeatureLevel(11);
+
+    /// A topic may have `tags=indexed`, and an erasure may name a tag.
+    pub const TAGS: FeatureLevel = FeatureLevel(12);
 
     /// Appends two bytes.
     pub fn write(self, writer: &mut Writer) {

@@ -7,6 +7,7 @@
 //! - `event_formats`: the settings that say how events are written; `latency`: the latency target;
 //! - `compaction`: the settings of compaction and proofs; `conditions`: the header of a condition;
 //! - `copies`: the topics of whose events it has copies; `accept`: the condition on its events;
+//! - `tags`: the index of its events' types and tags;
 //! - `edits`: client requests, which may use all of [Kafka's settings](crate::settings).
 
 mod accept;
@@ -21,6 +22,7 @@ mod latency;
 mod remote;
 mod setting;
 mod stored;
+mod tags;
 
 pub use self::cleanup::CleanupPolicy;
 pub use self::compaction::Compaction;
@@ -417,7 +419,7 @@ pub fn is_own_setting(name: &str) -> bool {
     Setting::from_name(name).is_ok()
         || event_format_setting(name).is_some()
         || [latency::LATENCY_P99, compaction::PROOFS, conditions::HEADER, COPIES_OF].contains(&name)
-        || name == accept::ACCEPT
+        || [accept::ACCEPT, tags::TAGS, tags::PATHS].contains(&name)
 }
 
 fn known_names() -> String {
@@ -429,6 +431,8 @@ fn known_names() -> String {
         conditions::HEADER,
         COPIES_OF,
         accept::ACCEPT,
+        tags::TAGS,
+        tags::PATHS,
     ]);
     Vec::from_iter(names.chain(paths)).join(", ")
 }

@@ -213,6 +213,10 @@ bugs! {
         "a runner appends its outputs, and only then commits its state and offsets";
     RuleStateStays: "rule-state-stays",
         "a runner writes no tombstone for a closed window or a deadline that was met";
+    TagsInFlightIgnored: "tags-in-flight-ignored",
+        "a condition on tags is checked against the applied events only, not those in flight";
+    TagTailUnread: "tag-tail-unread",
+        "a query by tags reports the end of the log, but finds only what the indexer has reached";
 }
 
 /// Whether this process has the bug.

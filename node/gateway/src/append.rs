@@ -12,6 +12,7 @@ use node_core::partition::KeyHash;
 use quipu_batch::{Header, ProducerIdentity, RecordView, names};
 use quipu_client::{
     AppendOptions, AppendRecord, ErrorCode, EventReader, KeyVersion, LoadToken, ReadKeyOptions,
+    TagCondition,
 };
 use quipu_event::{Attribute, Event};
 
@@ -35,7 +36,15 @@ pub struct Append {
     pub expected: Option<KeyVersion>,
     /// The load that has returned that version, if the append must confirm it.
     pub load_token: Option<LoadToken>,
+    /// Instead of a version, in a topic with tags.
+    pub condition: Option<TagCondition>,
     pub idempotency: Option<IdempotencyKey>,
+}
+
+/// What an append must confirm, besides the versions that it expects.
+enum Confirms {
+    Load(Option<LoadToken>),
+    Query(TagCondition),
 }
 
 /// Marks the attempts of one append.
@@ -65,7 +74,8 @@ impl Session {
     /// The outcome of an error is unknown if some partitions have taken their records.
     pub fn append(&self, topic: Topic, append: Append) -> BoxFuture<'_, ApiResult<Appended>> {
         Box::pin(async move {
-            let Append { mut records, expected, load_token, idempotency } = append;
+            let Append { mut records, expected, load_token, condition, idempotency } = append;
+            let confirms = condition.map_or(Confirms::Load(load_token), Confirms::Query);
             check_sizes(&topic, &records)?;
             // The leader charges the bytes, but its refusal would be retried until the deadline.
             self.ctx.throttle(Meter::BytesIn, 0).await?;
@@ -83,13 +93,11 @@ impl Session {
             let options = AppendOptions { expect_versions, identity, ..AppendOptions::default() };
             // The client library repeats only a batch with a producer id; unique ids suffice.
             let copy = (has_unique_ids && identity.is_none()).then(|| records.clone());
-            match (self.send(&topic, records, &options, &load_token, &mut events).await, copy) {
+            match (self.send(&topic, records, &options, &confirms, &mut events).await, copy) {
                 (Err(error), Some(records)) if error.code == ErrorCode::LeadershipLost => {
                     let repeated =
-                        self.send(&topic, records, &options, &load_token, &mut events).await;
-                    repeated.map_err(|next| {
-                        if next.code == ErrorCode::KeyVersionConflict { next } else { error }
-                    })?;
+                        self.send(&topic, records, &options, &confirms, &mut events).await;
+                    repeated.map_err(|next| if is_conflict(&next) { next } else { error })?;
                 }
                 (sent, _) => sent?,
             }
@@ -106,7 +114,7 @@ impl Session {
         topic: &Topic,
         records: Vec<AppendRecord>,
         options: &AppendOptions,
-        load_token: &Option<LoadToken>,
+        confirms: &Confirms,
         events: &mut [Placed],
     ) -> ApiResult<()> {
         let mut batches: BTreeMap<u32, (Vec<usize>, Vec<AppendRecord>)> = BTreeMap::new();
@@ -114,10 +122,16 @@ impl Session {
             batches.entry(events[index].partition).or_default().extend([(index, record)]);
         }
         let results = concurrently(batches, |(partition, (indexes, records))| async move {
-            let (options, token) = (options.clone(), load_token.clone());
-            let appended =
-                self.client.append_after_load(topic.name(), partition, records, options, token);
-            Ok((indexes, appended.await.converted()))
+            let (client, name, options) = (&self.client, topic.name(), options.clone());
+            let appended = match confirms {
+                Confirms::Load(token) => {
+                    client.append_after_load(name, partition, records, options, token.clone()).await
+                }
+                Confirms::Query(condition) => {
+                    client.append_if(name, records, condition, options).boxed().await
+                }
+            };
+            Ok((indexes, appended.converted()))
         });
         let mut failure = None;
         let mut may_have_appended = false;
@@ -134,12 +148,12 @@ impl Session {
                     }
                 }
                 Err(mut error) => {
-                    if load_token.is_some() && has_expected_version(&error, options) {
+                    if matches!(confirms, Confirms::Load(Some(_)))
+                        && has_expected_version(&error, options)
+                    {
                         error.message = STALE_LOAD.to_owned();
                     }
-                    // A partition recognises a retry BEFORE it checks the version.
-                    let is_conflict = error.code == ErrorCode::KeyVersionConflict;
-                    may_have_appended |= error.outcome == Outcome::Unknown && !is_conflict;
+                    may_have_appended |= error.outcome == Outcome::Unknown && !is_conflict(&error);
                     // The caller repeats an earlier sequence number, whose append may be stored.
                     may_have_appended |= error.code == ErrorCode::ProducerFenced;
                     failure.get_or_insert(error);
@@ -191,6 +205,11 @@ impl IdempotencyKey {
             sequence_first: 0,
         }
     }
+}
+
+/// A conflict is definite, because a partition recognises a retry BEFORE it checks a condition.
+fn is_conflict(error: &ApiError) -> bool {
+    matches!(error.code, ErrorCode::KeyVersionConflict | ErrorCode::EndOffsetConflict)
 }
 
 /// Whether a conflict reports the very version that was expected.

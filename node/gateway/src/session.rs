@@ -190,6 +190,17 @@ impl Session {
         Ok(Topic { name, metadata, pages })
     }
 
+    /// Like [`topic`](Self::topic), for an append that must have one partition.
+    pub async fn topic_with_tags(&self, name: &str) -> ApiResult<Topic> {
+        let mut topic = self.topic(Operation::Write, name).await?;
+        if !topic.record().config.has_tags() {
+            self.fresh_metadata().await?;
+            topic = self.topic(Operation::Write, name).await?;
+        }
+        let has_tags = topic.record().config.has_tags();
+        if has_tags { Ok(topic) } else { Err(ApiError::tags_not_indexed(name)) }
+    }
+
     /// Metadata with every change that was acknowledged before the call.
     pub(crate) async fn fresh_metadata(&self) -> ApiResult<Arc<MetadataState>> {
         let node = self.ctx.local_node()?;

@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::delivery::{self, Outbox};
 use super::log::begin_stream;
 use super::login::context_of;
-use super::{convert, read_stream, status, with_permit};
+use super::{convert, read_stream, status, tags, with_permit};
 use crate::status::IntoGrpc as _;
 use node_runtime::limits;
 use node_service::access::Meter;
@@ -78,9 +78,15 @@ async fn answer(
     memory: &mut Reservation,
 ) -> ApiResult<Answered> {
     // Checked BEFORE any wait, which bounds the memory of a stream's unanswered requests.
-    if matches!(&call, Some(Call::Append(append)) if !append.is_small()) {
+    let refusal = match &call {
+        Some(Call::Append(append)) if !append.is_small() => Some("append: has"),
+        Some(Call::AppendIf(append)) if !append.is_small() => Some("append_if: has"),
+        Some(Call::QueryTags(query)) if !query.is_small() => Some("query_tags: waits, or has"),
+        _ => None,
+    };
+    if let Some(refusal) = refusal {
         let limit = UNORDERED_BYTES_MAX;
-        return Err(ApiError::invalid(format!("append: has over {limit} bytes; call it alone")));
+        return Err(ApiError::invalid(format!("{refusal} over {limit} bytes; call it alone")));
     }
     ctx.throttle(Meter::Requests, 1).await?;
     match call {
@@ -88,6 +94,15 @@ async fn answer(
         Some(Call::Append(append)) => {
             let permit = ctx.calls.take()?;
             let pending = enqueue(ctx, append).await?;
+            drop(permit);
+            appended(ctx, pending).await.map(Answered::Appended)
+        }
+        Some(Call::QueryTags(query)) => {
+            Box::pin(tags::query(ctx, query, memory)).await.map(Answered::Tagged)
+        }
+        Some(Call::AppendIf(append)) => {
+            let permit = ctx.calls.take()?;
+            let pending = Box::pin(tags::enqueue(ctx, append)).await?;
             drop(permit);
             appended(ctx, pending).await.map(Answered::Appended)
         }
@@ -115,6 +130,9 @@ async fn enqueue(
     append::enqueue_after_load(ctx, append.and_then(convert::append), &request.load_token).await
 }
 
-async fn appended(ctx: &RequestContext, pending: PendingAppend) -> ApiResult<v1::AppendResponse> {
+pub(super) async fn appended(
+    ctx: &RequestContext,
+    pending: PendingAppend,
+) -> ApiResult<v1::AppendResponse> {
     Ok(convert::appended(pending.answer().await?, ctx.window(Meter::BytesIn)))
 }

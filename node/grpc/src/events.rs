@@ -114,7 +114,7 @@ fn search(request: v1::FindRequest) -> ApiResult<Find> {
     })
 }
 
-fn event(Picked { offset, leader_epoch, record }: Picked) -> v1::Event {
+pub(super) fn event(Picked { offset, leader_epoch, record }: Picked) -> v1::Event {
     let Record { timestamp_ms, key, value, headers } = record;
     let headers = headers.into_iter().map(|Header { name, value }| v1::EventHeader { name, value });
     v1::Event { offset, timestamp_ms, key, value, headers: headers.collect(), leader_epoch }

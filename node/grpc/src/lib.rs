@@ -42,6 +42,7 @@ mod read_stream;
 mod reflection;
 mod serve;
 mod status;
+mod tags;
 mod transactions;
 
 use std::sync::Arc;
@@ -59,6 +60,7 @@ use quipu_proto::v1::keys_server::KeysServer;
 use quipu_proto::v1::log_server::LogServer;
 use quipu_proto::v1::order_server::OrderServer;
 use quipu_proto::v1::queries_server::QueriesServer;
+use quipu_proto::v1::tags_server::TagsServer;
 use quipu_proto::v1::transactions_server::TransactionsServer;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
@@ -101,6 +103,9 @@ pub(crate) fn services(ctx: Arc<RequestContext>, gateway: Arc<Gateway>) -> Route
     let commands = CommandsServer::new(CommandsService)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
+    let tags = TagsServer::new(tags::TagsService)
+        .max_decoding_message_size(MESSAGE_BYTES_MAX)
+        .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let events = EventsServer::new(EventsService)
         .max_decoding_message_size(limits::EVENTS_REQUEST_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -130,6 +135,7 @@ pub(crate) fn services(ctx: Arc<RequestContext>, gateway: Arc<Gateway>) -> Route
         .max_encoding_message_size(limits::ANSWER_BYTES_MAX);
     let routes = Routes::new(for_clients(&ctx, admission.over(log)))
         .add_service(for_clients(&ctx, admission.over(commands)))
+        .add_service(for_clients(&ctx, admission.over(tags)))
         .add_service(for_clients(&ctx, admission.over(events)))
         .add_service(for_clients(&ctx, admission.over(data)))
         .add_service(for_clients(&ctx, admission.over(keys)))

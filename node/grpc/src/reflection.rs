@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use quipu_proto::DESCRIPTORS;
 use quipu_proto::v1::{
     access_server, admin_server, data_server, events_server, groups_server, keys_server,
-    log_server, queries_server, transactions_server,
+    log_server, queries_server, tags_server, transactions_server,
 };
 use tonic::server::NamedService;
 use tonic::service::Routes;
@@ -34,6 +34,7 @@ fn builder() -> Builder<'static> {
         .with_service_name(data_server::SERVICE_NAME)
         .with_service_name(keys_server::SERVICE_NAME)
         .with_service_name(queries_server::SERVICE_NAME)
+        .with_service_name(tags_server::SERVICE_NAME)
         .with_service_name(transactions_server::SERVICE_NAME)
         .with_service_name(groups_server::SERVICE_NAME)
         .with_service_name(admin_server::SERVICE_NAME)

@@ -22,6 +22,7 @@ pub(crate) enum CallKind<'a> {
     /// An append to this topic, or to one of its keys.
     Append(Cow<'a, str>),
     AtomicAppend,
+    TagAppend,
     /// A call of a handler, which may name a key.
     Handler,
     Read,
@@ -39,6 +40,7 @@ impl<'a> CallKind<'a> {
                 &(["topics", topic, "events"] | ["topics", topic, "keys", _, "events"]),
             ) => CallKind::Append(percent_decode_str(topic).decode_utf8_lossy()),
             (&Method::POST, ["append"]) => CallKind::AtomicAppend,
+            (&Method::POST, ["topics", _, "tags", "append"]) => CallKind::TagAppend,
             (&Method::POST, ["groups", _, "handler", _]) => CallKind::Handler,
             (&Method::GET | &Method::HEAD, _) => CallKind::Read,
             (_, ["topics", _, "events"] | ["topics", _, "keys", _, "events"]) => {
@@ -67,6 +69,7 @@ impl<'a> CallKind<'a> {
         let (accepted, advice): (&[&str], _) = match self {
             CallKind::Append(_) => (&conditions[..2], "an append has `If-Match` instead"),
             CallKind::AtomicAppend => (&[], "this call has `expected_version` instead"),
+            CallKind::TagAppend => (&[], "this call has `condition` instead"),
             // A cache gets the whole answer, since an erasure changes it without a new version.
             CallKind::Read => (&["If-None-Match"], "only an append can have a condition"),
             CallKind::NotAllowed => return Ok(()),
@@ -78,7 +81,8 @@ impl<'a> CallKind<'a> {
     }
 
     pub(crate) fn check_body_bytes(&self, bytes: usize) -> Reply<()> {
-        let is_append = matches!(self, CallKind::Append(_) | CallKind::AtomicAppend);
+        let is_append =
+            matches!(self, CallKind::Append(_) | CallKind::AtomicAppend | CallKind::TagAppend);
         let most = match self {
             _ if is_append => limits::API_BODY_BYTES_MAX,
             CallKind::Handler => HANDLER_BODY_BYTES_MAX,

@@ -1,5 +1,6 @@
 //! An event as every call returns it. JSON data keeps its text, so no number is rounded.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
@@ -45,6 +46,8 @@ pub(crate) struct Event {
     time: Option<String>,
     causationid: Option<String>,
     correlationid: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tags: Vec<String>,
     /// In a trace, the index of the event's cause.
     #[serde(skip_serializing_if = "Option::is_none")]
     cause: Option<usize>,
@@ -101,6 +104,12 @@ impl Event {
         if let Some(json) = data.take_if(|json| has_line_break(json.get().as_bytes())) {
             data = serde_json::from_slice(&on_one_line(json.get().as_bytes())).ok();
         }
+        let mut tags = Vec::new();
+        if parts.take(names::TAGS).is_some() {
+            parts.headers_repeated.remove(names::TAGS);
+            let event = quipu_event::Event::new(record.partition, record.view());
+            tags.extend(event.tags().into_iter().map(Cow::into_owned));
+        }
         let mut take = |name: &str| parts.take(name);
         let time = take("ce_time").filter(|time| rfc3339_ms(time).is_some());
         let rfc3339 = |ms| Some(Timestamp::from_millisecond(ms).ok()?.to_string());
@@ -126,6 +135,7 @@ impl Event {
             time: time.or_else(|| rfc3339(record.timestamp_ms)),
             causationid: take(names::CAUSE).or_else(|| text(links.cause)),
             correlationid: take(names::CORRELATION).or_else(|| text(links.correlation)),
+            tags,
             cause: *cause,
             data,
             data_base64: parts.data_base64,

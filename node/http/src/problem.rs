@@ -24,7 +24,7 @@ pub(crate) struct Problem {
     title: &'static str,
     /// What happened and what to do, for people.
     detail: String,
-    /// A code of docs/errors.md, or `NOT_FOUND`.
+    /// A code of docs/errors.md, `NOT_FOUND` or `TAG_CONFLICT`.
     code: &'static str,
     /// `definite`: the call had no effect. `unknown`: it may have had one.
     outcome: &'static str,
@@ -58,6 +58,13 @@ impl Problem {
         let detail = format!("the key was erased up to version {version}; read after that version");
         let problem = Problem::from(ApiError::new(ErrorCode::OffsetOutOfRange, detail));
         Problem { version: Some(version), erased: Some(true), ..problem }
+    }
+
+    /// gRPC has no code of its own for a conflict of tags.
+    pub(crate) fn of_tag_append(error: ApiError) -> Problem {
+        let is_conflict = error.code == ErrorCode::EndOffsetConflict;
+        let problem = Problem::from(error);
+        if is_conflict { Problem { code: "TAG_CONFLICT", ..problem } } else { problem }
     }
 
     pub(crate) fn unsupported_media(detail: impl Into<String>) -> Problem {

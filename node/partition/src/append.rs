@@ -34,6 +34,7 @@ use super::entry_builder::EntryBuilder;
 use super::index::OffsetIndex;
 use super::load::LoadToken;
 use super::machine::PartitionShared;
+use super::tags::{BatchTerms, Latch, TagCondition, TagConflict, Turn};
 use super::{Partition, PartitionContext};
 use node_liveness::GroupActivity;
 use node_raft::{Applied, GroupLog, LogCommandBytes, RaftGroup, RaftGroupError, Role};
@@ -67,6 +68,9 @@ pub struct NewAppend {
     pub waits_for_locks: bool,
     /// The load that this append confirms.
     pub load_token: Option<LoadToken>,
+    /// The batch's types and tags, if the topic indexes them.
+    pub terms: Option<Arc<BatchTerms>>,
+    pub condition: Option<Box<TagCondition>>,
 }
 
 impl NewAppend {
@@ -86,6 +90,8 @@ impl NewAppend {
             step: None,
             waits_for_locks: true,
             load_token: None,
+            terms: None,
+            condition: None,
         }
     }
 }
@@ -94,6 +100,8 @@ struct QueuedAppend {
     append: AppendBatch,
     log_append_time: bool,
     load_token: Option<LoadToken>,
+    /// The term in which its condition on tags was checked. No other may propose it.
+    checked_in: Option<u64>,
     deadline: Instant,
     reply: oneshot::Sender<AppendResult>,
     held: Held,
@@ -102,6 +110,7 @@ struct QueuedAppend {
 /// Released when the append completes.
 struct Held {
     _bytes: OwnedSemaphorePermit,
+    _latch: Option<Latch>,
     admitted: Permit,
     validating: Duration,
 }
@@ -116,6 +125,8 @@ pub struct Appender {
 pub struct Ticket {
     reply: oneshot::Receiver<AppendResult>,
     deadline: Instant,
+    /// Why the batch is appended only if it is a retry.
+    conflict: Option<TagConflict>,
 }
 
 impl Ticket {
@@ -126,6 +137,9 @@ impl Ticket {
             deadline = deadline.min(Instant::now() + Duration::from_millis(200));
         }
         match tokio::time::timeout_at(deadline, self.reply).await {
+            Ok(Ok(Err(AppendError::Conflict { .. }))) if let Some(conflict) = self.conflict => {
+                Err(AppendError::TagConflict(conflict))
+            }
             Ok(Ok(reply)) => reply,
             // The worker ended with the replica; the entry may still commit.
             Ok(Err(_)) => Err(AppendError::LeadershipLost),
@@ -152,10 +166,12 @@ impl Partition {
             step,
             waits_for_locks,
             load_token,
+            terms,
+            condition,
         } = append;
         // Readers wait for a marker, so neither a full disk nor a pause holds it back.
         let is_marker = step.as_ref().is_some_and(|step| step.marker.is_some());
-        let append = AppendBatch {
+        let mut append = AppendBatch {
             expect_end_offset,
             bytes: batch,
             keys,
@@ -196,13 +212,21 @@ impl Partition {
             Ok(Err(_)) => return Err(AppendError::Stopped(Cause::new("the node is stopping"))),
             Err(_) => return Err(AppendError::Overloaded),
         };
+        // Last, so that no holder of a latch waits for a permit that a later one has.
+        let Turn { latch, checked_in, conflict } = match is_marker {
+            true => Turn::default(),
+            false => self.take_turn(&mut append, terms, condition, deadline).await?,
+        };
+        let on_queued = latch.as_ref().filter(|_| checked_in.is_some()).map(Latch::on_queued);
         let appender = self.appender.get_or_init(|| Appender::start(self));
-        let (sender, reply) = oneshot::channel();
-        let held = Held { _bytes: permit, admitted, validating };
+        let (reply, receiver) = oneshot::channel();
+        let held = Held { _bytes: permit, _latch: latch, admitted, validating };
         let waiting =
-            QueuedAppend { append, log_append_time, load_token, deadline, reply: sender, held };
-        match lazy_timeout_at(deadline, pin!(appender.queue.send(Box::new(waiting)))).await {
-            Ok(Ok(())) => Ok(Ticket { reply, deadline }),
+            QueuedAppend { append, log_append_time, load_token, checked_in, deadline, reply, held };
+        let sent = lazy_timeout_at(deadline, pin!(appender.queue.send(Box::new(waiting)))).await;
+        on_queued.into_iter().for_each(|end_check| end_check());
+        match sent {
+            Ok(Ok(())) => Ok(Ticket { reply: receiver, deadline, conflict }),
             Ok(Err(_)) => Err(AppendError::Stopped(Cause::new("the replica is closing"))),
             Err(_) => Err(AppendError::Overloaded),
         }
@@ -342,6 +366,13 @@ impl Worker {
                 return None;
             }
         };
+        let is_stale = |queued: &mut QueuedAppend| queued.checked_in.is_some_and(|of| of != term);
+        let stale = Vec::from_iter(pending.extract_if(.., is_stale));
+        reject(stale, &AppendError::NotLeader { leader: None });
+        if pending.is_empty() {
+            return None;
+        }
+        let has_tag_conditions = pending.iter().any(|queued| queued.checked_in.is_some());
         let group = self.raft.group();
         for QueuedAppend { append, load_token, .. } in &mut pending {
             load_token.inspect(|token| token.enforce(LoadToken { group, term }, append));
@@ -357,8 +388,8 @@ impl Worker {
             .unzip();
         #[cfg(quipu_zoo)]
         let sizes = planted::sizes(&batches);
-        let has_conditions =
-            batches.iter().flat_map(|batch| &batch.keys).any(BatchKeys::has_conditions);
+        let has_conditions = has_tag_conditions
+            || batches.iter().flat_map(|batch| &batch.keys).any(BatchKeys::has_conditions);
         let command = Append { order, time, batches }.encode();
         // A writer that expects a version will load the key again.
         let to_cache = has_conditions.then(|| (self.context.clone(), command.clone()));

@@ -42,6 +42,8 @@ pub enum ReadError {
     WrongCursor { version: u64, offset: u64 },
     #[error("the keys of offsets {offsets:?} are not indexed yet")]
     KeyIndexBehind { offsets: Range<u64> },
+    #[error("the tags of offsets {offsets:?} are not indexed yet")]
+    TagIndexBehind { offsets: Range<u64> },
     #[error("the record at offset {offset} can't be taken out of its batch: {reason}")]
     NotCopied {
         offset: u64,

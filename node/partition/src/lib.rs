@@ -8,6 +8,7 @@
 //!   the keys of older records.
 //! - `select`: filtered reads; `events`: the index of event ids and links; `event_rules`: how
 //!   both read a record.
+//! - `tags`: queries by types and tags, and the conditions of appends on them.
 //! - `decode`, `scan`: decompress and parse batches on blocking threads.
 //! - `misplaced`: detects keys that belong to another partition.
 //! - `time_search`: finds records by timestamp; `time_bounds`: lets filters skip by it.
@@ -58,6 +59,7 @@ mod retention;
 mod scan;
 mod scrub;
 mod select;
+mod tags;
 #[cfg(test)]
 mod tests;
 mod time_bounds;
@@ -97,6 +99,7 @@ pub use read::{BatchReadError, BatchReader};
 pub use read_key::{Backward, KeyQuery, KeyRead};
 pub use scrub::ChainCheck;
 pub use select::{LeftOut, Picked, Selected};
+pub use tags::{BatchTerms, TagCondition, TagConflict, TagPage, TagRead};
 pub use transactions::marker_batch;
 pub use trim::TrimError;
 
@@ -138,6 +141,7 @@ pub struct Partition {
     appender: OnceLock<Appender>,
     /// Appends wait while `backfill` holds this.
     append_pause: RwLock<()>,
+    latches: Arc<tags::Latches>,
     config: watch::Sender<TopicConfig>,
     /// `None` until the metadata has the topic.
     event_rules: watch::Sender<Option<EventRules>>,
@@ -204,6 +208,7 @@ impl Partition {
             appends,
             appender: OnceLock::new(),
             append_pause: RwLock::default(),
+            latches: Arc::default(),
             config,
             event_rules: watch::Sender::default(),
             ages,
@@ -245,6 +250,12 @@ impl Partition {
     /// What this replica has applied so far.
     pub fn view(&self) -> PartitionView {
         self.shared.view.borrow().clone()
+    }
+
+    /// The log start and the high watermark, without a copy of the whole view.
+    fn offsets(&self) -> (u64, u64) {
+        let view = self.shared.view.borrow();
+        (view.log_start, view.high_watermark)
     }
 
     /// The topic's settings as last applied on this node.

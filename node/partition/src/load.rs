@@ -56,7 +56,7 @@ impl Keys<'_> {
 impl Partition {
     /// Waits until this leader has applied what it has committed. Returns `None` if it can't tell
     /// what earlier leaders have committed, or if its next append would likely fail.
-    async fn unconfirmed_barrier(&self, deadline: Instant) -> Option<LoadToken> {
+    pub(super) async fn unconfirmed_barrier(&self, deadline: Instant) -> Option<LoadToken> {
         let summary = self.raft.summary();
         let is_ready = summary.committed_in_term
             && self.context.linearizer.liveness.may_propose(&self.raft, &summary);
@@ -67,6 +67,15 @@ impl Partition {
 }
 
 impl LoadToken {
+    /// The token of a read that was linearizable, which any leader of its group accepts.
+    pub(super) fn confirmed(group: GroupId) -> LoadToken {
+        LoadToken { group, term: 0 }
+    }
+
+    pub(super) fn is_valid_at(self, leader: LoadToken) -> bool {
+        self == leader || self == LoadToken::confirmed(leader.group)
+    }
+
     /// Makes `batch` fail with a version conflict, unless `proposer` is the leader of this token.
     /// It is still proposed, because only apply can tell whether it is a retry of a stored batch.
     pub(super) fn enforce(self, proposer: LoadToken, batch: &mut AppendBatch) {

@@ -36,7 +36,7 @@ struct Scan<V> {
 /// Passes `batches` to the visitor, and returns the visitor.
 pub(super) async fn visit<V: Visitor>(batches: VecDeque<Bytes>, visitor: V) -> V {
     let mut scan = Scan { batches, visitor, is_large: false };
-    if is_trivial(&scan.batches) {
+    if is_trivial(scan.batches.iter()) {
         scan = scan.step();
     }
     while !scan.batches.is_empty() {
@@ -56,12 +56,14 @@ pub(super) fn advance_to<'a>(
 }
 
 /// Whether decoding takes less time than a switch to another thread.
-fn is_trivial(batches: &VecDeque<Bytes>) -> bool {
-    let is_plain = |batch: &Bytes| {
-        BatchHeader::parse(batch).is_ok_and(|header| header.compression == Compression::None)
-    };
-    batches.iter().map(Bytes::len).sum::<usize>() <= INLINE_BYTES_MAX
-        && batches.iter().all(is_plain)
+pub(super) fn is_trivial(mut batches: impl Iterator<Item = impl AsRef<[u8]>>) -> bool {
+    let mut bytes = 0;
+    batches.all(|batch| {
+        bytes += batch.as_ref().len();
+        bytes <= INLINE_BYTES_MAX
+            && BatchHeader::parse(batch.as_ref())
+                .is_ok_and(|it| it.compression == Compression::None)
+    })
 }
 
 /// Like [`run_blocking`], but from a separate task: a read on a stream whose client does not

@@ -14,6 +14,7 @@ use futures::FutureExt as _;
 use node_core::features::FeatureLevel;
 use node_core::metadata::MetadataOutcome;
 use quipu_batch::{BATCH_BYTES_MAX, BatchError, BatchHeader, Compression};
+use quipu_event::TagQuery;
 use quipu_proto::v1::ErrorCode;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
@@ -24,11 +25,12 @@ use super::error::{ApiError, Detail};
 use super::names::TopicPartition;
 use super::unacknowledged::{Arrival, Turn};
 use super::validate::{Budget, Protocol, Validated};
-use super::{ApiResult, KeyVersion, RequestContext, deadline, keys, route};
+use super::{ApiResult, KeyVersion, RequestContext, deadline, keys, route, tags};
 use crate::access::{self, Meter, Operation};
+use crate::read::tags::check_indexed;
 use crate::transactions::{Scope, TransactionalWrite};
 pub use node_partition::Appended;
-use node_partition::{AppendError, LoadToken, NewAppend, Ticket};
+use node_partition::{AppendError, LoadToken, NewAppend, TagCondition, Ticket};
 use node_replica::cluster_node::ClusterNode;
 use node_runtime::env::lazy_timeout_at;
 use node_runtime::limits;
@@ -49,12 +51,22 @@ pub struct Append {
     pub within: Duration,
 }
 
+/// No event from `from_offset` on may match `query`.
+#[derive(Debug)]
+pub struct Condition {
+    pub query: TagQuery,
+    pub from_offset: u64,
+    /// That of the query that has returned the offset, or empty.
+    pub token: String,
+}
+
 /// State shared by the appends of one request: its protocol, and the budget of bytes that it may
 /// still have validated.
 pub struct AppendRequest {
     protocol: Protocol,
     scope: Scope,
     load_token: Option<LoadToken>,
+    condition: Option<Box<TagCondition>>,
     budget: Mutex<Budget>,
 }
 
@@ -111,6 +123,28 @@ pub async fn enqueue_after_load(
     appends.enqueue(ctx, request).await
 }
 
+/// Like [`enqueue`], if the condition holds. Its result tells of events, so it needs `read` too.
+pub async fn enqueue_if(
+    ctx: &RequestContext,
+    request: ApiResult<Append>,
+    Condition { query, from_offset, token }: Condition,
+) -> Result<PendingAppend, ApiError> {
+    let mut appends = AppendRequest::new(Protocol::Native);
+    let request = request.and_then(|append| {
+        ctx.allow(Operation::Read, access::topic(&append.partition.topic))?;
+        tags::check_query(&query)?;
+        if append.expect_end_offset.is_some() {
+            return Err(ApiError::invalid("expect_end_offset: the condition takes its place"));
+        }
+        let token = (!token.is_empty()).then(|| token.parse()).transpose();
+        let token = token.map_err(|_| ApiError::invalid("token: is not one of a query"))?;
+        let (query, memory) = (Arc::new(query), ctx.read_memory.clone());
+        appends.condition = Some(Box::new(TagCondition { query, from_offset, token, memory }));
+        Ok(append)
+    });
+    appends.enqueue(ctx, request).await
+}
+
 pub(crate) fn parse_load_token(text: &str, expected_count: usize) -> ApiResult<Option<LoadToken>> {
     match (!text.is_empty()).then(|| text.parse()).transpose() {
         Err(error) => Err(ApiError::invalid(format!("load_token: {error}"))),
@@ -142,7 +176,8 @@ impl AppendRequest {
     }
 
     fn new(protocol: Protocol) -> Self {
-        Self { protocol, scope: Scope::Plain, load_token: None, budget: Mutex::default() }
+        let (scope, budget) = (Scope::Plain, Mutex::default());
+        Self { protocol, scope, load_token: None, condition: None, budget }
     }
 
     /// Like [`enqueue`], for one of the request's batches.
@@ -192,6 +227,9 @@ impl AppendRequest {
         let routed_by = routing_deadline(&append, arrived);
         let name = append.partition.clone();
         let partition = route::partition_to_append_to(&cluster_node, &name, routed_by).await?;
+        if self.condition.is_some() {
+            check_indexed(&cluster_node, &partition, routed_by).await?;
+        }
         let target = AppendTarget::new(cluster_node, partition, name, self, user)?;
         self.enqueue_at(target, append, arrived, turn).await
     }
@@ -242,7 +280,7 @@ impl AppendRequest {
                 return Err(ApiError::too_late("reading the topic's new settings"));
             }
         }
-        let Validated { batch, keys, ids } = checked.map_err(busy)??;
+        let Validated { batch, keys, ids, terms } = checked.map_err(busy)??;
         let validating = validating.elapsed();
         let on_disk = has_disk_tables && (keys.is_some() || ids.is_some());
         let mut conditional = None;
@@ -267,6 +305,8 @@ impl AppendRequest {
             on_disk,
             log_append_time,
             load_token: self.load_token,
+            terms,
+            condition: self.condition.clone(),
         };
         let ticket = partition.enqueue(append).await;
         let ticket = ticket.map_err(|failure| target.map_error(failure, &expected))?;

@@ -17,7 +17,9 @@ use node_runtime::limits;
 pub(super) fn of_batch(rules: &Rules, all: &Records) -> Result<Option<BatchIds>, ApiError> {
     let Rules { name, config, .. } = rules;
     let settings = config.events;
-    let Some(events) = &rules.events else { return Ok(None) };
+    let Some(events) = rules.events.as_ref().filter(|_| settings.ids_unique) else {
+        return Ok(None);
+    };
     let topic = &name.topic;
     let refused = |why: &str| ApiError::invalid(format!("topic {topic} has ids=unique, so {why}"));
     // The plain size is bounded because readers may get the batch without its duplicates, and then

@@ -55,6 +55,7 @@ mod filters;
 mod ids;
 mod keys;
 mod route;
+mod tags;
 mod unacknowledged;
 mod validate;
 

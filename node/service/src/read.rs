@@ -9,6 +9,7 @@ pub mod describe;
 pub mod events;
 mod keys;
 pub mod sql_copy;
+pub mod tags;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Validates every record of a batch before it is appended, as Kafka's brokers do: an unreadable
 //! record would block all consumers at its offset.
 //!
-//! The leader decodes a batch only once, here, and passes the records on to `keys` and `ids`.
+//! The leader decodes a batch only once, here, and passes the records on to `keys`, `ids` and
+//! `tags`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -11,12 +12,13 @@ use node_core::features::FeatureLevel;
 use node_core::partition::{BatchIds, BatchKeys};
 use node_core::topic_config::{Partitioner, TopicConfig};
 use quipu_batch::{BatchError, BatchHeader, Compression, DECOMPRESSED_BYTES_MAX, Records};
+use quipu_event::TagPaths;
 
 use super::accept::Acceptance;
 use super::error::{ApiError, Detail};
 use super::names::TopicPartition;
-use super::{KeyVersion, ids, keys};
-use node_partition::{EventRules, Partition, decode};
+use super::{KeyVersion, ids, keys, tags};
+use node_partition::{BatchTerms, EventRules, Partition, decode};
 use node_runtime::limits;
 
 /// Kafka's timestamp of a record that has none.
@@ -42,8 +44,10 @@ pub(super) struct Rules {
     pub(super) name: TopicPartition,
     pub(super) partition_count: u32,
     pub(super) config: TopicConfig,
-    /// Set only if the topic has unique ids.
+    /// Set only if the topic has unique ids or tags.
     pub(super) events: Option<EventRules>,
+    /// Set only if the topic has tags.
+    pub(super) tag_paths: Option<TagPaths>,
     /// Set only if the topic has the setting `accept`.
     pub(super) acceptance: Option<Acceptance>,
     pub(super) protocol: Protocol,
@@ -59,6 +63,7 @@ pub(super) struct Validated {
     pub(super) batch: Bytes,
     pub(super) keys: Option<BatchKeys>,
     pub(super) ids: Option<BatchIds>,
+    pub(super) terms: Option<Arc<BatchTerms>>,
 }
 
 /// The result of scanning the records of a well-formed batch.
@@ -144,6 +149,7 @@ impl Rules {
             batch: Bytes::new(),
             keys: Some(keys::read_keys(None, expected, |key| self.may_expect(key))?),
             ids,
+            terms: None,
         })
     }
 
@@ -182,6 +188,7 @@ impl Rules {
         }
         let keys = keys::of_batch(self, records, expected, found.has_conditions)?;
         let ids = ids::of_batch(self, records)?;
+        let tags = tags::of_batch(self, records).map_err(unlike_conflict)?;
         let batch = if found.has_conditions && self.config.renames_conditions() {
             // The records are valid, so only their new compression can fail, by being too large.
             let limit = self.config.max_batch_bytes;
@@ -190,13 +197,17 @@ impl Rules {
         } else {
             batch
         };
+        let batch = match &tags {
+            Some(tags) => tags.added_to(batch, self)?,
+            None => batch,
+        };
         let batch = match found.timestamp_max {
             Some(max) if max != records.header().max_timestamp_ms => {
                 quipu_batch::with_max_timestamp(&batch, max)
             }
             _ => batch,
         };
-        Ok(Validated { batch, keys, ids })
+        Ok(Validated { batch, keys, ids, terms: tags.map(|tags| Arc::new(tags.terms)) })
     }
 
     fn examine(&self, records: &Records) -> Result<Findings, BatchError> {

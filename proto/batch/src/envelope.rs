@@ -19,6 +19,8 @@ pub mod names {
     pub const CAUSE: &str = "ce_causationid";
     /// The id that all events of one business process share.
     pub const CORRELATION: &str = "ce_correlationid";
+    /// The event's tags, separated by commas.
+    pub const TAGS: &str = "ce_tags";
     /// W3C Trace Context.
     pub const TRACE_PARENT: &str = "traceparent";
 }

@@ -49,7 +49,7 @@ pub use partitioner::{partition_of_key, partition_of_key_crc32};
 pub use record::{Header, OffsetRecord, Record};
 pub use records::{Records, decode, records, records_within};
 pub use stored::{
-    Batches, content, patch, split, verify, with_log_append_time, with_max_timestamp,
+    Batches, content, edited, patch, split, verify, with_log_append_time, with_max_timestamp,
 };
 pub use thinned::without;
 pub use view::{Headers, RecordView, Views};

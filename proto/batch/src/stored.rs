@@ -10,8 +10,9 @@ use bytes::Bytes;
 use crate::error::BatchError;
 use crate::header::{
     ATTRIBUTES, BASE_OFFSET, BatchHeader, CHECKSUM, CHECKSUM_START, HEADER_BYTES, LEADER_EPOCH,
-    LENGTH, LOG_APPEND_TIME, MAGIC, MAX_TIMESTAMP, claimed_size,
+    LENGTH, LOG_APPEND_TIME, MAGIC, MAX_TIMESTAMP, TRANSACTIONAL, claimed_size,
 };
+use crate::{BATCH_BYTES_MAX, BatchBuilder, Record};
 
 /// Checks that `batch` is exactly one whole, acceptable and undamaged batch.
 ///
@@ -69,6 +70,21 @@ fn retimed(batch: &[u8], timestamp_ms: i64, attributes: u16) -> Bytes {
     let mut batch = batch.to_vec();
     batch[MAX_TIMESTAMP].copy_from_slice(&timestamp_ms.to_be_bytes());
     seal(batch, attributes)
+}
+
+/// Returns a producer's batch with each record changed by `edit`, which also gets its index. The
+/// batch keeps its codec, producer and transaction. `None` if it is malformed, or grows too large.
+pub fn edited(batch: Bytes, mut edit: impl FnMut(usize, &mut Record)) -> Option<Bytes> {
+    let records = crate::records(batch).ok()?;
+    let header = *records.header();
+    let mut builder = BatchBuilder::new(header.compression, BATCH_BYTES_MAX);
+    for (index, found) in records.enumerate() {
+        let mut record = found.ok()?.record;
+        edit(index, &mut record);
+        builder.push(&record).ok()?;
+    }
+    let built = builder.build(header.producer()).ok()?;
+    Some(if header.is_transactional() { seal(built.into(), TRANSACTIONAL) } else { built })
 }
 
 /// Sets more bits of the attributes, and renews the checksum.

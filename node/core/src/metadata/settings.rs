@@ -26,7 +26,11 @@ impl MetadataState {
     /// The outcome with which apply would reject the command.
     pub fn may_configure_topic(&self, configure: &ConfigureTopic) -> Result<(), MetadataOutcome> {
         let topic = self.topics.get(&configure.name).filter(|topic| topic.id == configure.id);
-        let current = &topic.ok_or(MetadataOutcome::UnknownTopic)?.config;
+        let topic = topic.ok_or(MetadataOutcome::UnknownTopic)?;
+        if configure.config.has_tags() && topic.partitions.len() > 1 {
+            return Err(MetadataOutcome::SettingsStale);
+        }
+        let current = &topic.config;
         if *current != configure.expected && *current != configure.config {
             return Err(MetadataOutcome::SettingsStale);
         }

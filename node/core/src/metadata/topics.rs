@@ -67,6 +67,7 @@ impl MetadataState {
             Some(_) if topic.config.keys_indexed || topic.config.events.ids_unique => {
                 Err(MetadataOutcome::KeysStay)
             }
+            Some(_) if topic.config.has_tags() => Err(MetadataOutcome::KeysStay),
             Some(more) => {
                 // Keep the topic's factor even if a new topic could not have it, such as 2.
                 let wanted = topic.replication_factor;

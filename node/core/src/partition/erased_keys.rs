@@ -43,7 +43,7 @@ impl ErasedKeys {
         self.exact_end_of(key).max(as_copy)
     }
 
-    /// Whether a record is erased: by its key, or as a copy of an erased event.
+    /// Whether a record is erased: by its key, by a tag, or as a copy of an erased event.
     #[must_use]
     pub fn hides(&self, record: &RecordView<'_>) -> bool {
         let is_erased = |key: &Vec<u8>| record.offset < self.exact_end_of(key);

@@ -63,7 +63,7 @@ pub use self::keys::{
 };
 pub use self::on_disk::{DiskTables, IdGenerations, Loaded, SeenId};
 pub use self::order::{AtomicEnds, EntryOrder, RecordOrder};
-pub use self::originals::key_of_copies;
+pub use self::originals::{key_of_copies, key_of_tag};
 pub use self::outcome::{Applied, BatchOutcome, Checkpoint, CheckpointSummary, LogStartMoved};
 pub use self::page::{PageCursor, PagePosition, SnapshotPage};
 pub use self::persist::{

@@ -4,9 +4,12 @@
 //! rejected events and snapshots name their originals anyway, so those of earlier releases are
 //! found too. Other records need the header [`COPY_OF`].
 
+use std::collections::BTreeMap;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use quipu_batch::{RecordView, names};
+use quipu_event::{Event, split_tags};
 use serde::Deserialize;
 
 /// Its value is `TOPIC/KEY`.
@@ -23,6 +26,16 @@ struct LetterEvent {
     topic: String,
     key: Option<String>,
     key_base64: Option<String>,
+    #[serde(default)]
+    headers: BTreeMap<String, Option<String>>,
+    #[serde(default)]
+    headers_repeated: BTreeMap<String, Vec<Option<String>>>,
+}
+
+/// Stands for the events that have a tag.
+#[must_use]
+pub fn key_of_tag(tag: &str) -> Vec<u8> {
+    [&b"\xfftag "[..], tag.as_bytes()].concat()
 }
 
 /// Stands for the copies of a key's events. It is not UTF-8, so that it is no key of a letter.
@@ -37,28 +50,39 @@ pub(super) fn of_key(key: &[u8]) -> Option<Vec<u8>> {
     Some(key_of_copies(topic, split(rest, 0)?.1))
 }
 
-/// The [`key_of_copies`] of each original that a record names outside its key.
+/// The [`key_of_tag`] of each tag of a record, and the [`key_of_copies`] of each original that it
+/// names outside its key.
 pub(super) fn of_content(record: &RecordView<'_>) -> Vec<Vec<u8>> {
+    let event = Event::new(0, record.clone());
+    let tags = Vec::from_iter(event.tags().iter().map(|tag| key_of_tag(tag)));
     let declared = record.headers.clone().filter(|(name, _)| *name == COPY_OF.as_bytes());
     let declared = declared.filter_map(|(_, value)| split(value?, b'/'));
-    let declared = declared.map(|(topic, key)| key_of_copies(topic, key));
-    declared.chain(of_letter(record)).chain(of_rejected(record)).collect()
+    let mut keys = Vec::from_iter(declared.map(|(topic, key)| key_of_copies(topic, key)));
+    keys.extend(of_letter(record).into_iter().flatten());
+    if let Some(topic) = origin_of_rejected(record) {
+        let own = record.key.into_iter().chain(tags.iter().map(Vec::as_slice));
+        keys.extend(own.map(|key| key_of_copies(topic, key)));
+    }
+    keys.extend(tags);
+    keys
 }
 
-fn of_letter(record: &RecordView<'_>) -> Option<Vec<u8>> {
+fn of_letter(record: &RecordView<'_>) -> Option<Vec<Vec<u8>>> {
     record.headers.get(names::TYPE).filter(|name| *name == LETTER_TYPE)?;
     let Letter { event } = serde_json::from_slice(record.value?).ok()?;
     let key = match event.key_base64 {
-        Some(encoded) => BASE64.decode(encoded).ok()?,
-        None => event.key?.into_bytes(),
+        Some(encoded) => BASE64.decode(encoded).ok(),
+        None => event.key.map(String::into_bytes),
     };
-    Some(key_of_copies(event.topic.as_bytes(), &key))
+    let earlier = event.headers_repeated.get(names::TAGS).into_iter().flatten();
+    let lists = earlier.chain(event.headers.get(names::TAGS)).flatten();
+    let keys = lists.flat_map(|list| split_tags(list)).map(key_of_tag).chain(key);
+    Some(keys.map(|key| key_of_copies(event.topic.as_bytes(), &key)).collect())
 }
 
-fn of_rejected(record: &RecordView<'_>) -> Option<Vec<u8>> {
+fn origin_of_rejected<'a>(record: &RecordView<'a>) -> Option<&'a [u8]> {
     record.headers.get("ce_rejected")?;
-    let (topic, _) = split(record.headers.get("ce_origin")?, b'/')?;
-    Some(key_of_copies(topic, record.key?))
+    Some(split(record.headers.get("ce_origin")?, b'/')?.0)
 }
 
 fn split(bytes: &[u8], separator: u8) -> Option<(&[u8], &[u8])> {

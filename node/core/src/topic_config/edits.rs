@@ -79,6 +79,8 @@ impl TopicConfig {
                 self.edit_copies(edit)?;
             } else if edit.name == super::accept::ACCEPT {
                 self.edit_accept(edit)?;
+            } else if [super::tags::TAGS, super::tags::PATHS].contains(&edit.name.as_str()) {
+                self.edit_tags(edit)?;
             } else {
                 self.edit_own(Setting::from_name(&edit.name)?, edit, cluster)?;
             }
@@ -92,7 +94,7 @@ impl TopicConfig {
             let reason = "min.compaction.lag.ms can't be greater than max.compaction.lag.ms";
             return Err(ConfigError::Conflict { reason });
         }
-        Ok(())
+        self.check_tags()
     }
 
     /// As in Kafka 3, the older setting gives both bounds that are not set themselves.

@@ -31,7 +31,7 @@ fn authorize_describe<T>(request: &Request<T>) -> Result<Arc<RequestContext>, St
 }
 
 /// The caller's timeout, if it has sent one.
-fn timeout_of<T>(request: &Request<T>) -> Option<Duration> {
+pub(super) fn timeout_of<T>(request: &Request<T>) -> Option<Duration> {
     let header = request.metadata().get(quipu_proto::TIMEOUT_MS)?;
     header.to_str().ok()?.parse().ok().map(Duration::from_millis)
 }

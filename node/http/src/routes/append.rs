@@ -25,6 +25,8 @@ use node_service::access::Operation;
 pub(super) struct AppendQuery {
     /// Makes plain data a CloudEvent of this type, with a new id.
     r#type: Option<String>,
+    /// Tags for all events, separated by commas.
+    tags: Option<String>,
     /// Where the key is in each event's data, such as `.order.id`.
     key_path: Option<String>,
 }
@@ -35,6 +37,8 @@ pub(super) struct AppendQuery {
 pub(super) struct KeyAppendQuery {
     /// Makes plain data a CloudEvent of this type, with a new id.
     r#type: Option<String>,
+    /// Tags for all events, separated by commas.
+    tags: Option<String>,
     key_base64: Option<String>,
     /// From the read that has returned the expected version. The append then also fails with 412
     /// if that read may have been stale.
@@ -95,9 +99,9 @@ pub(super) async fn append(
 ) -> Reply<Response> {
     let topic = session.topic(Operation::Write, &path.topic).await?;
     let (events, mut size) = (Events::of(&headers, &body)?, AppendSize::default());
-    events.count(&mut size, query.r#type.as_ref().map_or(0, String::len))?;
+    events.count(&mut size, copied_bytes(&query.r#type, &query.tags))?;
     let _memory = memory.reserve(&size)?;
-    let mut records = typed(events.into_records()?, query.r#type)?;
+    let mut records = tagged(typed(events.into_records()?, query.r#type)?, query.tags);
     if let Some(path) = query.key_path {
         let path: quipu_event::Path =
             path.parse().map_err(|error| Problem::invalid(format!("key_path: {error}")))?;
@@ -131,9 +135,9 @@ pub(super) async fn append_to_key(
         return Err(Problem::invalid("load_token: is empty; omit it if the read had none"));
     }
     let (events, mut size) = (Events::of(&headers, &body)?, AppendSize::default());
-    events.count(&mut size, key.len() + query.r#type.as_ref().map_or(0, String::len))?;
+    events.count(&mut size, key.len() + copied_bytes(&query.r#type, &query.tags))?;
     let _memory = memory.reserve(&size)?;
-    let mut records = typed(events.into_records()?, query.r#type)?;
+    let mut records = tagged(typed(events.into_records()?, query.r#type)?, query.tags);
     records.iter_mut().for_each(|record| record.key = Some(key.clone()));
     send(&session, topic, &headers, records, query.load_token.map(LoadToken::from)).await
 }
@@ -147,7 +151,7 @@ async fn send(
 ) -> Reply<Response> {
     let conditions = Conditions::of(headers)?;
     let (expected, idempotency) = (conditions.expected(&records)?, conditions.idempotency()?);
-    let append = Append { records, expected, load_token, idempotency };
+    let append = Append { records, expected, load_token, condition: None, idempotency };
     let appended = session.append(topic, append).await?;
     let version = appended.version.map(etag);
     Ok(if webhook::prefers_no_body(headers) {
@@ -171,6 +175,17 @@ pub(super) fn typed(
         headers.push(Header::new(names::TYPE, event_type.clone()));
     }
     Ok(records)
+}
+
+fn tagged(mut records: Vec<AppendRecord>, tags: Option<String>) -> Vec<AppendRecord> {
+    if let Some(tags) = tags.map(Bytes::from) {
+        records.iter_mut().for_each(|it| it.headers.push(Header::new(names::TAGS, tags.clone())));
+    }
+    records
+}
+
+fn copied_bytes(event_type: &Option<String>, tags: &Option<String>) -> usize {
+    event_type.iter().chain(tags).map(String::len).sum()
 }
 
 /// The idempotency key of a call whose conditions are in its body.

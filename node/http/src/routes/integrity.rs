@@ -21,6 +21,8 @@ pub(super) struct NewErasure {
     key: Option<String>,
     /// Instead of `key`.
     key_base64: Option<String>,
+    /// Instead of a key: erases the events that have this tag.
+    tag: Option<String>,
     /// Rewrite the files at once.
     #[serde(default)]
     now: bool,
@@ -38,8 +40,8 @@ pub(super) struct ProofQuery {
     since_size: Option<u64>,
 }
 
-/// Erase all events of a key. They are hidden when the call returns. The answer has the fields of
-/// gRPC's `Erasure`.
+/// Erase all events of a key or tag. They are hidden when the call returns. The answer has the
+/// fields of gRPC's `Erasure`.
 #[utoipa::path(post, path = "/v1/topics/{topic}/erasures", tag = "keys", params(TopicPath),
     request_body = NewErasure, responses((status = 200, body = Object)))]
 pub(super) async fn erase(
@@ -47,12 +49,16 @@ pub(super) async fn erase(
     Path(path): Path<TopicPath>,
     Json(body): Json<NewErasure>,
 ) -> Reply<Json<v1::Erasure>> {
-    let key = match (body.key, body.key_base64.map(|text| BASE64.decode(text))) {
-        (Some(key), None) => key.into_bytes(),
-        (None, Some(key)) => {
+    let key = match (body.key, body.key_base64.map(|text| BASE64.decode(text)), body.tag) {
+        (None, None, Some(tag)) => {
+            let admin = session.client.admin();
+            return Ok(Json(admin.erase_tag(&path.topic, &tag, body.now).boxed().await?));
+        }
+        (Some(key), None, None) => key.into_bytes(),
+        (None, Some(key), None) => {
             key.map_err(|error| Problem::invalid(format!("key_base64: {error}")))?
         }
-        _ => return Err(Problem::invalid("give either key or key_base64")),
+        _ => return Err(Problem::invalid("give one of key, key_base64 and tag")),
     };
     Ok(Json(session.client.admin().erase(&path.topic, key, body.now).boxed().await?))
 }

@@ -18,6 +18,7 @@ mod rules;
 mod search;
 mod sql;
 mod state;
+mod tags;
 mod topics;
 
 use utoipa_axum::router::OpenApiRouter;
@@ -32,6 +33,8 @@ pub(crate) fn all() -> OpenApiRouter {
         .routes(routes!(read::follow))
         .routes(routes!(keys::list_keys))
         .routes(routes!(append::append_to_key, keys::read_key))
+        .routes(routes!(tags::query_tags))
+        .routes(routes!(tags::append_if))
         .routes(routes!(state::state))
         .routes(routes!(state::history))
         .routes(routes!(state::diff))

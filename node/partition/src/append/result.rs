@@ -6,6 +6,7 @@ use node_core::cause::Cause;
 use node_core::partition::{BatchOutcome, Repeats};
 use node_core::transactions::Owner;
 
+use crate::{ReadError, TagConflict};
 use node_raft::{RaftGroupError, ReplicaAddr};
 
 /// The result of a successful append.
@@ -22,7 +23,7 @@ pub struct Appended {
 }
 
 /// Why a batch was not appended, or why its outcome is unknown.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, thiserror::Error)]
 pub enum AppendError {
     #[error("this node does not lead the partition")]
     NotLeader { leader: Option<ReplicaAddr> },
@@ -42,6 +43,12 @@ pub enum AppendError {
     VersionConflict { index: u32, version: u64 },
     #[error("the key of record {record} has version {version}, not the one that it expects")]
     RecordConflict { record: u32, version: u64 },
+    #[error(transparent)]
+    TagConflict(TagConflict),
+    #[error("its condition could not be checked in time")]
+    ConditionUnchecked,
+    #[error("its condition can't be checked: {0}")]
+    ConditionUnread(#[from] Box<ReadError>),
     #[error("the keys of offsets {offsets:?} are not indexed yet")]
     KeyIndexBehind { offsets: Range<u64> },
     #[error("the batch, with its keys, ids and conditions, is larger than a log entry may be")]
@@ -78,6 +85,15 @@ impl From<RaftGroupError> for AppendError {
             RaftGroupError::Busy => Self::Overloaded,
             RaftGroupError::OutcomeUnknown => Self::LeadershipLost,
             RaftGroupError::Stopped(why) => Self::Stopped(why),
+        }
+    }
+}
+
+impl From<ReadError> for AppendError {
+    fn from(failure: ReadError) -> Self {
+        match failure {
+            ReadError::NoLeader { leader } => Self::NotLeader { leader },
+            failure => Self::ConditionUnread(failure.into()),
         }
     }
 }

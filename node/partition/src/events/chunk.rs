@@ -5,6 +5,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use node_core::event_index::{Posting, RUN_OFFSETS_MAX, Role};
 use quipu_batch::{BatchError, BatchHeader};
+use quipu_event::Attribute;
 
 use crate::EventRules;
 use crate::read::BatchReadError;
@@ -67,14 +68,20 @@ impl Chunk {
             if !(run.end..self.end).contains(&offset) {
                 continue;
             }
-            let links = event.links();
+            let links = (!rules.omits_links).then(|| event.links());
+            let own_type = rules.has_tags.then(|| event.attribute(Attribute::Type)).flatten();
             self.missing_schema = EventRules::missing_schema(&event);
             if self.missing_schema.is_some() {
                 self.end = offset;
                 break;
             }
             let posting = |(role, value)| Posting::of(role, value).at(offset - run.start);
-            self.postings.extend(Role::all_of(&event, &links).map(posting));
+            let tags = if rules.has_tags { event.tags() } else { Vec::new() };
+            let links = links.iter().flat_map(|links| Role::all_of(&event, links));
+            let terms = links
+                .chain(own_type.as_deref().map(|name| (Role::Type, name)))
+                .chain(tags.iter().map(|tag| (Role::Tag, tag.as_bytes())));
+            self.postings.extend(terms.map(posting));
         }
         Ok(records.plain_bytes())
     }

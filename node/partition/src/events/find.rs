@@ -313,8 +313,7 @@ impl Candidates {
 
     /// The first and the last posting of a run that could match.
     fn bounds(&self, run: &Range<u64>, wanted: Posting) -> Option<(Posting, Posting)> {
-        let (start, end) = (self.range.start.max(run.start), self.range.end.min(run.end));
-        (start < end).then(|| (wanted.at(start - run.start), wanted.at(end - 1 - run.start)))
+        super::postings::bounds(wanted, run, &self.range)
     }
 
     fn take_from(&mut self, postings: &[Posting], run: &Range<u64>, wanted: Posting) {

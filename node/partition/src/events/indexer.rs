@@ -5,6 +5,7 @@
 //! are many or the partition makes a checkpoint, so a restart has little to read again.
 
 use node_core::event_index::{Catalog, RUN_OFFSETS_MAX, Run};
+use node_core::topic_config::TopicConfig;
 use tokio::time::{sleep, timeout};
 
 use super::chunk::Chunk;
@@ -44,7 +45,7 @@ impl Events<'_> {
         let store = index.store.clone();
         let stored = run_blocking(WorkClass::Index, move || store.catalog()).await;
         if !matches!(stored, Ok(Some(_))) {
-            drop(self.partition.config.subscribe().wait_for(|config| config.events.indexed).await);
+            drop(self.partition.config.subscribe().wait_for(has_index).await);
         }
         drop(self.partition.event_rules.subscribe().wait_for(Option::is_some).await);
         let mut stored = stored.ok().flatten();
@@ -92,7 +93,7 @@ impl Indexer<'_> {
                 break;
             }
             let view = views.borrow_and_update().clone();
-            let is_wanted = configs.borrow_and_update().events.indexed;
+            let is_wanted = has_index(&configs.borrow_and_update());
             self.trim(view.log_start).await?;
             let has_read = is_wanted && self.index_next_chunk(&view).await?;
             if self.merge_next_pages(view.log_start).await? || has_read {
@@ -271,4 +272,8 @@ impl Indexer<'_> {
         }
         self.partition.reader.log.write_unsynced(rows).await.map_err(|_| Interruption::Closed)
     }
+}
+
+fn has_index(config: &TopicConfig) -> bool {
+    config.events.indexed || config.has_tags()
 }

@@ -1,10 +1,10 @@
-//! One replica's event index: the offsets of each event id, causation id and trace.
+//! One replica's event index: the offsets of each event id, causation id, trace, type and tag.
 //!
 //! A background task builds it from the committed log, so appends never wait for it and damaged
 //! parts can be rebuilt. `node_core::event_index` defines its structure: sorted runs of postings.
 //!
 //! - `indexer`: the task; `chunk`: its postings; `merge`: merges runs; `pages`: stores runs;
-//! - `find`: searches.
+//! - `find`: searches by ids and links; `postings`: lookups for queries by tags.
 //!
 //! Invariant: a run's pages are written BEFORE the catalog references it, and deleted only AFTER no
 //! search can still be using it.
@@ -14,6 +14,7 @@ mod find;
 mod indexer;
 mod merge;
 mod pages;
+mod postings;
 
 use std::sync::Arc;
 
@@ -36,6 +37,7 @@ pub struct EventIndex {
     /// A copy of `state.end`, for searches that wait for the indexer.
     end: watch::Sender<u64>,
     demand: watch::Sender<Demand>,
+    tail: tokio::sync::Mutex<postings::Tail>,
     /// Set while the indexer can't go on without a schema.
     blocked_by: Mutex<Option<RegistryError>>,
     /// When the events that could not be read were last tried again.
@@ -68,6 +70,7 @@ impl EventIndex {
             state: RwLock::default(),
             end: watch::Sender::default(),
             demand: watch::Sender::default(),
+            tail: tokio::sync::Mutex::default(),
             blocked_by: Mutex::default(),
             rechecked_at: Mutex::default(),
         }

@@ -73,6 +73,15 @@ impl IndexStore {
 }
 
 impl BoundedPage {
+    pub(super) fn covers(&self, posting: Posting) -> bool {
+        (self.page.first..=self.bound).contains(&posting)
+    }
+
+    /// The last posting of the previous page's range; `None` for the first page.
+    pub(super) fn previous(&self) -> Option<Posting> {
+        self.page.first.0.checked_sub(1).map(Posting)
+    }
+
     /// The first posting of the next page's range; `None` for the last page.
     pub(super) fn next(&self) -> Option<Posting> {
         self.bound.0.checked_add(1).map(Posting)

@@ -52,6 +52,21 @@ pub const EVENT_POSTINGS_FRESH_MAX: usize = 65_536;
 /// Pages of each run that one merge step reads: more than indexing one chunk of the log adds.
 pub const EVENT_PAGES_MERGED_AT_ONCE: usize = 128;
 
+/// Events in one page of a query by tags, and those that it looks up at once.
+pub const TAG_PAGE_EVENTS_MAX: usize = 10_000;
+pub const TAG_CANDIDATES_MAX: usize = 1_024;
+
+/// Lookups of postings after which a query by tags returns to its caller: some milliseconds.
+pub const TAG_JOIN_STEPS_MAX: usize = 100_000;
+
+/// Events of one tag that a query reads before it also looks up their types in the index.
+pub const TAG_UNTYPED_MAX: usize = 16;
+
+/// The newest events that queries index themselves: 1 MiB of postings at most. If the indexer lacks
+/// more, they wait for it, and look again after the interval.
+pub const TAG_TAIL_EVENTS_MAX: u64 = 4_096;
+pub const TAG_INDEX_POLL: Duration = Duration::from_millis(2);
+
 /// Records of a batch with unique ids. With the hashes of ids and keys it still fits an entry.
 pub const UNIQUE_RECORDS_MAX: u32 = 250_000;
 const _: () = assert!(

@@ -44,7 +44,7 @@ impl AppendTarget {
         let is_own = metadata.partition_group(topic, name.number) == Some(partition.group());
         let config = record.filter(|_| is_own).map(|record| record.config.clone());
         let config = config.unwrap_or_else(|| partition.config());
-        let has_ids = config.events.ids_unique;
+        let reads_events = config.events.ids_unique || config.has_tags();
         let now_ms = cluster_node.clock().now_ms();
         let acceptance = config.accept().map(|condition| Acceptance {
             condition: condition.to_owned(),
@@ -54,7 +54,8 @@ impl AppendTarget {
         });
         let rules = Rules {
             acceptance,
-            events: has_ids.then(|| cluster_node.event_rules(&metadata, &config)),
+            events: reads_events.then(|| cluster_node.event_rules(&metadata, &config)),
+            tag_paths: config.has_tags().then(|| config.tag_paths()),
             partition,
             partition_count: count.ok_or_else(|| ApiError::unknown_topic(topic.as_str()))?,
             name,

@@ -59,6 +59,18 @@ impl ApiError {
             | AppendError::RecordConflict { version, .. } => {
                 Self::version_conflict(what, &[], version)
             }
+            AppendError::TagConflict(_) => Self::new(
+                ErrorCode::EndOffsetConflict,
+                format!("{what}: {failure}; read again, and decide again"),
+            ),
+            AppendError::ConditionUnchecked => {
+                Self::overloaded(format!("the append to {what} is refused: {failure}; try again"))
+            }
+            // A producer would take TIMED_OUT and CORRUPT_ENTRY for an unknown outcome.
+            AppendError::ConditionUnread(cause) => match Self::of_read(&cause, what, leader) {
+                error if error.retriable() => Self::overloaded(error.message),
+                error => error,
+            },
             AppendError::KeyIndexBehind { offsets } => Self::key_index_behind(what, &offsets),
             AppendError::TooLarge => {
                 Self::new(ErrorCode::BatchTooLarge, format!("{failure}; send fewer records"))
@@ -124,6 +136,9 @@ impl ApiError {
                 Self::new(ErrorCode::OffsetOutOfRange, message).with(range)
             }
             ReadError::KeyIndexBehind { offsets } => Self::key_index_behind(what, offsets),
+            ReadError::TagIndexBehind { .. } => {
+                Self::overloaded(format!("{what}: {failure}; try again later"))
+            }
             ReadError::KeyGone { version } => Self::key_gone(what, *version),
             ReadError::WrongCursor { .. } => {
                 Self::invalid(format!("{what}: {failure}; pass the `next` of the page before"))

@@ -73,6 +73,12 @@ impl ApiError {
         Self::new(ErrorCode::TimedOut, message)
     }
 
+    pub fn tags_not_indexed(topic: &str) -> Self {
+        Self::invalid(format!(
+            "topic {topic} has no index of tags; give it the setting tags=indexed"
+        ))
+    }
+
     /// A key's version is not the expected one.
     pub(crate) fn version_conflict(what: &str, key: &[u8], version: u64) -> Self {
         let message = format!(

@@ -14,7 +14,7 @@ use node_core::metadata::{
     Erase, EraseRelatives, MetadataCommand, MetadataOutcome, MetadataState, salt_of_copies,
     salt_of_name,
 };
-use node_core::partition::{KeyDigest, key_of_copies};
+use node_core::partition::{KeyDigest, key_of_copies, key_of_tag};
 use quipu_proto::v1::{self, ErrorCode};
 use tokio::time::{Instant, sleep};
 
@@ -39,6 +39,12 @@ struct Eraser<'a> {
     timeout: Option<Duration>,
 }
 
+#[derive(Clone, Copy)]
+enum Erased<'a> {
+    Key(&'a [u8]),
+    Tag(&'a str),
+}
+
 /// Erasures with their ids.
 type Begun = Vec<(u64, Erase)>;
 
@@ -49,18 +55,46 @@ pub async fn erase(
     request: &v1::EraseRequest,
     timeout: Option<Duration>,
 ) -> ApiResult<v1::Erasure> {
-    let (node, topic) = (ctx.cluster_node()?, names::topic(&request.topic)?);
+    erase_events(ctx, &request.topic, Erased::Key(&request.key), request.now, timeout).await
+}
+
+/// Like [`erase`], for the events that have a tag.
+pub async fn erase_tag(
+    ctx: &RequestContext,
+    request: &v1::EraseTagRequest,
+    timeout: Option<Duration>,
+) -> ApiResult<v1::Erasure> {
+    quipu_event::check_tag(&request.tag).map_err(|error| ApiError::invalid(error.to_string()))?;
+    erase_events(ctx, &request.topic, Erased::Tag(&request.tag), request.now, timeout).await
+}
+
+async fn erase_events(
+    ctx: &RequestContext,
+    topic: &str,
+    erased: Erased<'_>,
+    now: bool,
+    timeout: Option<Duration>,
+) -> ApiResult<v1::Erasure> {
+    let (node, topic) = (ctx.cluster_node()?, names::topic(topic)?);
+    let (kind, key) = match erased {
+        Erased::Key(key) => ("key", key.to_vec()),
+        Erased::Tag(tag) => ("tag", key_of_tag(tag)),
+    };
+    let is_tag = matches!(erased, Erased::Tag(_));
     let requested_ms = node.clock().now_ms();
     let erased = async {
         let arrived = Instant::now();
         let deadline = arrived + limits::CALL_WITHIN;
         let metadata = metadata_with(&node, &topic, deadline).await?;
-        let now = request.now || copies::follows_hurry(&node, &topic, deadline).await?;
+        if is_tag {
+            check_tag_erasure(&metadata, &topic)?;
+        }
+        let now = now || copies::follows_hurry(&node, &topic, deadline).await?;
         let mut eraser =
             Eraser { ctx, node, metadata, requested_ms, now, deadline, arrived, timeout };
-        eraser.run(&topic, &request.key).await
+        eraser.run(&topic, &key).await
     };
-    let what = format!("erase a key, requested_ms={requested_ms}");
+    let what = format!("erase a {kind}, requested_ms={requested_ms}");
     let erased = ctx.unless_stopped(erased).boxed();
     ctx.run_audited(Operation::Delete, access::topic(&topic), what, erased).await
 }
@@ -200,6 +234,23 @@ impl Eraser<'_> {
         let salts = relatives[0].1.names(topic).into_iter().map(salt_of_name);
         let names = salts.map(|salt| (salt, KeyDigest::of(salt, key))).collect();
         EraseRelatives { requests: requests.collect(), names }
+    }
+}
+
+fn check_tag_erasure(metadata: &MetadataState, topic: &TopicName) -> ApiResult<()> {
+    if metadata.level() < FeatureLevel::TAGS {
+        return Err(ApiError::level_too_low(FeatureLevel::TAGS));
+    }
+    let relatives = metadata.relatives(topic);
+    match relatives.iter().find(|(_, record)| record.config.keys_indexed) {
+        Some((name, _)) => Err(ApiError::new(
+            ErrorCode::NotSupported,
+            format!(
+                "topic {name} has keys=indexed, and erasing a tag would leave gaps in the versions \
+                 of its keys; erase the keys"
+            ),
+        )),
+        None => Ok(()),
     }
 }
 

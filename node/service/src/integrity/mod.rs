@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 pub(crate) use self::concerns::concerns;
 pub use self::copies::declare_copies;
-pub use self::erasure::{erase, list_erased_keys};
+pub use self::erasure::{erase, erase_tag, list_erased_keys};
 use crate::access::{self, Operation, Resource};
 use crate::error::ApiError;
 use crate::topics::{Repeat, propose};

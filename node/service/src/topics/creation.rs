@@ -15,7 +15,7 @@ use node_core::time::EntryTime;
 use node_core::topic_config::TopicConfig;
 use tokio::time::Instant;
 
-use super::settings::{check_level, invalid_config, is_dropped};
+use super::settings::{check_level, check_partitions, invalid_config, is_dropped};
 use super::{Created, Repeat, Topic, await_leaders, formed_metadata, memory, propose};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
@@ -131,7 +131,9 @@ fn plan(
         config.overrides = Overrides::default();
     }
     let id = TopicId(node_runtime::env::random_uuid());
-    let partitions = request.partitions.unwrap_or(metadata.settings().partitions_default());
+    let default = if config.has_tags() { 1 } else { metadata.settings().partitions_default() };
+    let partitions = request.partitions.unwrap_or(default);
+    check_partitions(&config, partitions)?;
     let create = CreateTopic {
         name: request.name.clone(),
         id,

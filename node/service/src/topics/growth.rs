@@ -6,6 +6,7 @@ use node_core::metadata::{AddPartitions, MetadataCommand, MetadataOutcome};
 use tokio::time::Instant;
 
 use super::creation::assignment;
+use super::settings::check_partitions;
 use super::{Created, Repeat, Topic, await_leaders, memory, propose};
 use crate::access::{self, Operation};
 use crate::error::ApiError;
@@ -56,6 +57,7 @@ pub async fn check_growth(
         route::fresh_metadata(&cluster_node, Instant::now() + limits::CALL_WITHIN).await?;
     let topic = metadata.topics().get(&name);
     let topic = topic.ok_or_else(|| ApiError::unknown_topic(name.as_str()))?;
+    check_partitions(&topic.config, partitions)?;
     let add = AddPartitions { name, id: topic.id, partitions };
     let assignment = assignment(&metadata, &nodes)?;
     let possible = metadata.may_add_assigned_partitions(&add, assignment.as_ref());

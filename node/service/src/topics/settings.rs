@@ -153,6 +153,9 @@ pub(super) fn check_level(metadata: &MetadataState, config: &TopicConfig) -> Api
     if config.origins().next().is_some() && metadata.level() < FeatureLevel::COPIES {
         return Err(ApiError::level_too_low(FeatureLevel::COPIES));
     }
+    if config.has_tags() && metadata.level() < FeatureLevel::TAGS {
+        return Err(ApiError::level_too_low(FeatureLevel::TAGS));
+    }
     if let Some(condition) = config.accept() {
         if metadata.level() < FeatureLevel::ACCEPT {
             return Err(ApiError::level_too_low(FeatureLevel::ACCEPT));
@@ -161,6 +164,17 @@ pub(super) fn check_level(metadata: &MetadataState, config: &TopicConfig) -> Api
     }
     if config.latency_p99_ms().is_some() && metadata.level() < FeatureLevel::SETTINGS {
         return Err(ApiError::level_too_low(FeatureLevel::SETTINGS));
+    }
+    Ok(())
+}
+
+pub(super) fn check_partitions(config: &TopicConfig, count: u32) -> ApiResult<()> {
+    if config.has_tags() && count > 1 {
+        let message = format!(
+            "a topic with tags=indexed has one partition, not {count}: a condition on tags needs \
+             one order of all events"
+        );
+        return Err(ApiError::new(ErrorCode::InvalidConfig, message));
     }
     Ok(())
 }
@@ -278,6 +292,7 @@ fn plan_topic(
     config.confirm_cleanup(Some(edits), metadata.level());
     config.default_conditions(topic.config.keys_indexed, metadata.level());
     check_level(metadata, &config)?;
+    check_partitions(&config, topic.partitions.len().try_into().unwrap_or(u32::MAX))?;
     if metadata.level() >= FeatureLevel::SETTINGS {
         let is_changed = config != topic.config;
         let configure =
