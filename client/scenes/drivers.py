@@ -15,6 +15,8 @@ A driver has the calls of the blocking Python client, and returns plain dictiona
   in one repository for each set of options. It returns that `state`, and how many events were
   `evolved`. A command appends "+". Then it damages the state that it was given.
 - `transfer(accounts, limits, payer, payee, amount)` decides over two accounts and the key "limit".
+- `book(topic, course, student, seats)` decides by the course's tag, and returns whether it had a
+  free seat. The event's data is the number of earlier ones.
 - `keys(topic)` returns a list, and `token()` the client's token.
 """
 
@@ -161,6 +163,16 @@ class Blocking:
             return True
 
         return self.decide_on([(accounts, payer), (accounts, payee), (limits, "limit")], command)
+
+    def book(self, topic, course, student, seats):
+        tags = [f"course:{course}", f"student:{student}"]
+
+        def command(count):
+            return [quipu.NewEvent("booked", count, tags=tags)] if count < seats else []
+
+        query = quipu.QueryItem(tags=tags[:1])
+        appended = self.client.decide_by_query(topic, query, 0, lambda it, _: it + 1, command)
+        return bool(self.finish(appended).events)
 
     def _increment(self, topic, key):
         counters = self.module.Repository(self.client, topic, 0, lambda _, event: event.data)
@@ -333,10 +345,13 @@ def of_typescript(value):
             "version": None,
             "error": None,
             "position": None,
+            "tags": [],
             **value,
             "time": datetime.fromisoformat(value["time"]),
             "appended_at": appended_at and datetime.fromisoformat(appended_at),
         }
+    if "nextOffset" in value:
+        return {re.sub("([A-Z])", r"_\1", name).lower(): it for name, it in value.items()}
     if "heldBackBy" in value:
         value["held_back_by"] = value.pop("heldBackBy")
     return bytes.fromhex(value["bytes"]) if "bytes" in value else value

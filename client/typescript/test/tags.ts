@@ -2,7 +2,7 @@
 // has what all clients share.
 
 import assert from "node:assert/strict";
-import { after, test } from "node:test";
+import { test } from "node:test";
 import { Client, copyOf, eventTypes, TagConflictError } from "quipu-client";
 import { Scenario, startNode } from "quipu-client/testing";
 
@@ -15,8 +15,8 @@ const types = eventTypes(
     },
   },
 );
-const { url } = await startNode({ after });
-const client = new Client(url, { types });
+const node = await startNode();
+const client = new Client(node.url, { types });
 const booked = (student: string) =>
   ({ type: "booked", data: { course: "math", student } }) as const;
 
@@ -62,7 +62,7 @@ await test("a command runs again only after a matching event", async () => {
 });
 
 await test("a command that keeps conflicting ends after the timeout", async () => {
-  const [topic, hasty] = [await newTopic(), new Client(url, { timeoutMs: 1_000 })];
+  const [topic, hasty] = [await newTopic(), new Client(node.url, { timeoutMs: 1_000 })];
   const decide = () => client.append(topic, booked("bob")).then(() => [booked("ada")]);
   const command = hasty.decideByQuery(topic, [], { initial: () => 0, evolve: () => 0, decide });
   await assert.rejects(command, TagConflictError);
@@ -87,7 +87,7 @@ await test("a lost answer neither stores twice nor conflicts", async () => {
     if (callCount++ === 0) throw new Error("lost");
     return response;
   };
-  const retrying = new Client(url, { types, fetch: lossy });
+  const retrying = new Client(node.url, { types, fetch: lossy });
   await retrying.appendUnless(topic, booked("ada"), { query: { tags: ["student:ada"] } });
   assert.deepEqual([callCount, (await client.query(topic)).events.length], [2, 1]);
 });
@@ -112,3 +112,5 @@ await test("a misspelt query is refused, because it would match other events", a
   // @ts-expect-error -- a condition has `fromOffset`
   await assert.rejects(client.appendUnless("t", [], { query: [], nextOffset: 1 }), TypeError);
 });
+
+await node.close();
