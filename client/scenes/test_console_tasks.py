@@ -155,6 +155,56 @@ def test_an_erased_key_shows_only_its_later_events(cluster, page):
     )
 
 
+def test_events_are_found_by_their_tags_and_a_tag_is_erased(cluster, page):
+    page.goto(f"{cluster.urls[0]}/#/create")
+    page.get_by_label("Index tags").check()
+    page.get_by_label("Tags from the data").fill("student:.student")
+    enter(page, "Name", "school")
+    link(page, "Append")
+    page.get_by_label("Tags").fill("course:math, term 1")
+    page.get_by_label("Data").fill('{"student": "ada"}')
+    enter(page, "Type", "booked")
+    expect(page.get_by_role("status")).to_contain_text("at offset 0")
+    others = [quipu.NewEvent("asked", {"student": it}, tags=["course:math"]) for it in range(60)]
+    cluster.client().append("school", [*others, quipu.NewEvent("opened", tags=[LONG])])
+
+    link(page, "Events")
+    rows = page.locator("tbody tr")
+    link(page, "course:math")
+    expect(page.get_by_label("All of these tags")).to_have_value("course:math")
+    expect(rows.first).to_contain_text("0:60")
+    link(page, "Next page")
+    expect(rows).to_have_count(11)
+    page.get_by_label("Order").select_option("oldest")
+    expect(rows.first).to_contain_text("0:0")
+    link(page, "Next page")
+    expect(rows.first).to_contain_text("0:50")
+    page.get_by_label("All of these tags").fill("")
+    enter(page, "One of these types", "booked, opened")
+    expect(rows).to_have_count(2)
+    review(page, "tags")
+    enter(page, "All of these tags", "term 1, course:math")
+    expect(rows).to_have_count(1)
+    expect(page.get_by_text("Erase the tag")).to_have_count(0)
+    link(page, "0:0")
+    expect(page.get_by_text("Tags:", exact=True)).to_be_visible()
+    link(page, "student:ada")
+    expect(rows).to_have_count(1)
+    expect(page.get_by_role("button", name="Erase")).to_be_disabled()
+    review(page, "tag")
+    enter(page, "to confirm", "student:ada")
+    expect(page.get_by_text("No events.")).to_be_visible()
+    assert len(cluster.client().query("school").events) == 61
+
+    plain = cluster.topic(2, keys=None)
+    cluster.client().append(plain, [quipu.NewEvent("t", tags=[it]) for it in ("a:1", "a:2")])
+    page.goto(f"{cluster.urls[0]}/#/topic?topic={plain}")
+    link(page, "a:1")
+    link(page, "a filter")
+    expect(rows).to_contain_text(["a:1"])
+    expect(rows).to_have_count(1)
+
+
 def test_long_names_long_errors_and_a_deep_trace_stay_in_sight(cluster, page):
     client, group = cluster.client(), LONG[:150]
     cluster.topic(1, LONG, events="indexed")

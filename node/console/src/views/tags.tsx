@@ -5,7 +5,7 @@ import type { TagPageJson } from "client/tags";
 import { changed, type Params } from "../address";
 import { send, useLoad } from "../api";
 import { Choice, Field, Form } from "../form";
-import { eventHref } from "../links";
+import { eventHref, wrapped } from "../links";
 import { Loaded, PAGE_ROWS, Table } from "../table";
 import { eventColumns, ORDERS } from "./events";
 import { Erase } from "./keys";
@@ -17,24 +17,10 @@ const PAGES_MAX = 10;
 export function Tags(props: TabProps) {
   const { topic, params } = props;
   const tags = listOf(params.tags);
-  if (topic.settings.tags !== "indexed") {
-    const where = tags.map((tag) => `${JSON.stringify(tag)} in tags`).join(" && ");
-    return (
-      <section>
-        <p>To search by tags, set tags to indexed. That needs a topic of one partition.</p>
-        {where && (
-          <p>
-            Without the index, <a href={changed({ tab: null, tags: null, where })}>a filter</a>{" "}
-            finds these events.
-          </p>
-        )}
-      </section>
-    );
-  }
   const tag = tags.length === 1 ? tags[0] : undefined;
   return (
     <>
-      <Search {...props} />
+      {topic.settings.tags === "indexed" ? <Search {...props} /> : <NotIndexed tags={tags} />}
       {tag && topic.settings.keys !== "indexed" && (
         <Erase key={tag} title="Erase the tag" topic={topic.name} name={tag} subject={{ tag }}>
           This erases all events with the tag, whatever their types and other tags, their copies and
@@ -42,6 +28,21 @@ export function Tags(props: TabProps) {
         </Erase>
       )}
     </>
+  );
+}
+
+function NotIndexed({ tags }: { tags: string[] }) {
+  const where = tags.map((tag) => `${JSON.stringify(tag)} in tags`).join(" && ");
+  return (
+    <section>
+      <p>To search by tags, set tags to indexed. That needs a topic of one partition.</p>
+      {where && (
+        <p>
+          Without the index, <a href={changed({ tab: null, tags: null, where })}>a filter</a> finds
+          the events with {wrapped(tags.join(", "))}.
+        </p>
+      )}
+    </section>
   );
 }
 
