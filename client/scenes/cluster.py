@@ -109,6 +109,11 @@ class Cluster:
         assert response.status < 300, response.data
         return response.json() if response.data else None
 
+    def leader(self, topic):
+        """The node that leads the first partition, as `killed` takes it."""
+        path = f"topics/{topic}/partitions"
+        return until(lambda: self.call("GET", path)["partitions"][0]["leader"]) - 1
+
     @contextmanager
     def killed(self, node):
         self.quipu("cluster", "kill", node + 1)
