@@ -10,8 +10,8 @@ readonly TURNS=(
   "kafka-clients transaction-kills kafka-tools s3-switch kafka-connect kafka-logins racks"
   "zoo java"
   "kafka-migration kafka-streams kafka-flink package client-packages"
-  "sql openapi console"
-  "strict-sim fuzz rustdoc openid"
+  "sql openapi console eventsourcing"
+  "strict-sim fuzz rustdoc openid generated-clients"
 )
 read -ra SUITE_NAMES <<<"${TURNS[*]}"
 readonly SUITE_NAMES
@@ -130,6 +130,7 @@ scenes() {
 }
 
 suite_console() { scenes test_console{,_tasks}.py; }
+suite_eventsourcing() { scenes test_eventsourcing.py; }
 suite_openid() { scenes test_openid.py; }
 suite_java() { QUIPU_BIN=$BIN bash scripts/java.sh --scenes; }
 suite_racks() { need prometheus --version && scenes test_racks.py -rP; }
@@ -160,6 +161,11 @@ suite_s3() { python_suite scripts/backup "$BIN" disaster; }
 suite_s3_switch() { python_suite scripts/backup "$BIN" switch; }
 suite_s3_faults() { python_suite scripts/backup "$BIN" faults --seed "$SEED"; }
 suite_transaction_kills() { python_suite scripts/clients/transaction_kills.py "$BIN"; }
+
+suite_generated_clients() {
+  bash -c 'source scripts/test-environment.sh && need protobuf-compiler protoc --version'
+  python_suite scripts/clients/generated.py "$BIN"
+}
 
 # Node by node to this build, back, and forward again. An append may take 30 s on a shared machine.
 upgrade() {
