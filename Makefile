@@ -9,8 +9,8 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
   test-http sim zoo bench bench-http bench-peers bench-plan bench-transactions microbench \
-  bench-backup bench-compaction bench-counts bench-rules bench-sql manual sql test-sql fmt \
-  lint verify test-java test-kubernetes package-arm64
+  bench-backup bench-compaction bench-counts bench-rules bench-sql bench-tags manual sql test-sql \
+  fmt lint verify test-java test-kubernetes package-arm64
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
@@ -152,6 +152,9 @@ bench-backup: $(if $(BINARIES),,dist) ## the tier and the backup on SeaweedFS, a
 
 bench-sql: $(if $(BINARIES),,dist sql) ## five queries on Quipu and PostgreSQL
 	QUIPU_BIN=$(or $(BINARIES),$(TARGET_DIR)/dist) bash scripts/sql.sh --bench $(ARGS)
+
+bench-tags: $(if $(BINARIES),,dist) ## decisions over tags on Quipu and PostgreSQL; 20 GB of disk
+	python3 -B scripts/peers/tags_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
 
 bench-plan: $(if $(BINARIES),,dist) ## the error of `quipu plan` on ten loads, about five minutes
 	python3 -B scripts/plan $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)

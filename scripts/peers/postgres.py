@@ -8,6 +8,7 @@ import os
 import re
 import shutil
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -21,6 +22,8 @@ VALUE = "x" * 100
 
 # With more clients than this, a pooler with so many connections is measured too.
 POOL_SIZE = 32
+
+CATCH_UP_SECONDS_MAX = 600
 
 SETTINGS = """
 listen_addresses = '127.0.0.1'
@@ -73,7 +76,7 @@ class Postgres:
         self._programs = Path(initdb).resolve().parent
         self._pooler = shutil.which("pgbouncer") or shutil.which("pgbouncer", path="/usr/sbin")
         self._standbys = copies - 1
-        self.version = self._tool("postgres", "--version").split()[2]
+        self.version = self.tool("postgres", "--version").split()[2]
         self.name = f"PostgreSQL, {copies} copies"
         pooled = f"With over {POOL_SIZE} clients, the better of that and a run through PgBouncer."
         self.about = (
@@ -98,14 +101,15 @@ class Postgres:
             flags += [f"--client={clients}", *login(port)]
             flags += [f"--define=aggregates={aggregates}", f"--define=clients={clients}"]
             for seconds in filter(None, (times.warmup, times.seconds)):
-                report = self._tool("pgbench", *flags, f"--time={seconds}", "postgres")
+                report = self.tool("pgbench", *flags, f"--time={seconds}", "postgres")
             return float(re.findall(r"tps = ([\d.]+)", report)[0])
 
-        with self._servers(aggregates, clients, below) as (port, folder):
+        schema = f"\\set aggregates {aggregates}{SCHEMA}"
+        with self.servers(schema, clients, below) as (port, folder):
             direct = bench(port, "prepared", folder)
         if clients <= POOL_SIZE or self._pooler is None:
             return direct
-        with self._servers(aggregates, clients, below) as (primary, folder):
+        with self.servers(schema, clients, below) as (primary, folder):
             [port], settings = free_ports(1), folder / "pooler.ini"
             settings.write_text(POOLER.format(primary=primary, port=port, clients=clients + 1))
             as_user = [f"--user={USER}"] if USER else []
@@ -115,10 +119,13 @@ class Postgres:
                 return max(direct, bench(port, "extended", folder))
 
     @contextmanager
-    def _servers(
-        self, aggregates: int, clients: int, below: Path | None
+    def servers(
+        self, schema: str, clients: int, below: Path | None, settings: str = ""
     ) -> Iterator[tuple[int, Path]]:
-        """Starts the servers, and fills the table. Yields the primary's port and their folder."""
+        """Starts the primary, runs `schema` there, and copies it to the standbys.
+
+        Yields the primary's port and the servers' folder. `settings` override `SETTINGS`.
+        """
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=below)))
             if USER:
@@ -127,28 +134,39 @@ class Postgres:
             def start(name: str) -> int:
                 [port], data = free_ports(1), f"--pgdata={folder / name}"
                 options = f"--options=-p {port} -c max_connections={clients + 10}"
-                self._tool("pg_ctl", "start", data, f"--log={folder / name}.log", options)
-                stack.callback(self._tool, "pg_ctl", "stop", data, "--mode=immediate")
+                self.tool("pg_ctl", "start", data, f"--log={folder / name}.log", options)
+                stack.callback(self.tool, "pg_ctl", "stop", data, "--mode=immediate")
                 return port
 
-            self._tool("initdb", f"--pgdata={folder / 'primary'}", "--username=bench", "--locale=C")
-            with (folder / "primary/postgresql.conf").open("a") as settings:
-                settings.write(SETTINGS)
+            self.tool("initdb", f"--pgdata={folder / 'primary'}", "--username=bench", "--locale=C")
+            with (folder / "primary/postgresql.conf").open("a") as file:
+                file.write(SETTINGS + settings)
             port = start("primary")
-            for name in (f"standby-{number}" for number in range(self._standbys)):
+            # There is no standby to wait for yet.
+            (folder / "schema.sql").write_text(f"SET synchronous_commit = local;\n{schema}")
+            self.psql(port, f"--file={folder / 'schema.sql'}")
+            for name in (f"standby_{number}" for number in range(self._standbys)):
                 copy = [f"--pgdata={folder / name}", "--write-recovery-conf", "--checkpoint=fast"]
-                self._tool("pg_basebackup", *login(port), *copy)
+                self.tool("pg_basebackup", *login(port), *copy, "--create-slot", f"--slot={name}")
                 start(name)
-            (folder / "schema.sql").write_text(SCHEMA)
-            psql = [*login(port), "-At", "--set=ON_ERROR_STOP=1", f"--set=aggregates={aggregates}"]
-            self._tool("psql", *psql, f"--file={folder / 'schema.sql'}", "postgres")
-            query = "--command=SELECT sync_state FROM pg_stat_replication"
-            states = self._tool("psql", *psql, query, "postgres")
-            if states.split() != ["quorum"] * self._standbys:
-                raise Failed(f"the standbys are not synchronous: {states!r}")
+            self.wait_for_standbys(port)
             yield port, folder
 
-    def _tool(self, name: str, *arguments: str) -> str:
+    def wait_for_standbys(self, port: int) -> None:
+        """Until all are synchronous, and have replayed what the primary has flushed by now."""
+        end = self.psql(port, "--command=SELECT pg_current_wal_flush_lsn()").strip()
+        query = f"--command=SELECT sync_state FROM pg_stat_replication WHERE replay_lsn >= '{end}'"
+        deadline = time.monotonic() + CATCH_UP_SECONDS_MAX
+        while (states := self.psql(port, query).split()) != ["quorum"] * self._standbys:
+            if time.monotonic() > deadline:
+                raise Failed(f"the standbys are behind or not synchronous: {states}")
+            time.sleep(0.2)
+
+    def psql(self, port: int, *arguments: str) -> str:
+        flags = [*login(port), "--no-psqlrc", "-At", "--set=ON_ERROR_STOP=1"]
+        return self.tool("psql", *flags, *arguments, "postgres")
+
+    def tool(self, name: str, *arguments: str) -> str:
         return run([self._programs / name, *arguments], user=USER, cwd="/")
 
 
