@@ -30,6 +30,8 @@ pub(crate) enum Input {
     Attribute(Attribute),
     Header(String),
     Headers,
+    /// A list, which is empty if the event has none.
+    Tags,
     Key,
     /// The time of the event.
     Time,
@@ -60,7 +62,7 @@ impl Names {
             Names::State => "offset, timestamp, state",
             Names::Append => "timestamp, user, schema, tombstone",
         };
-        format!("id, source, type, subject, time, key, headers, data, partition, {last}")
+        format!("id, source, type, subject, tags, time, key, headers, data, partition, {last}")
     }
 }
 
@@ -73,6 +75,7 @@ impl Input {
             "subject" => Input::Attribute(Attribute::Subject),
             "time" => Input::Time,
             "timestamp" => Input::Timestamp,
+            "tags" => Input::Tags,
             "key" => Input::Key,
             "headers" => Input::Headers,
             "data" => Input::Data(Vec::new()),
@@ -103,6 +106,7 @@ impl Input {
         let is_text = matches!(constant, Value::String(_));
         match self {
             Input::Attribute(_) | Input::Header(_) | Input::Key if is_number => Some("text"),
+            Input::Tags if is_number || is_text => Some("a list"),
             Input::Partition | Input::Offset if is_text => Some("a number"),
             Input::Time | Input::Timestamp if is_number || is_text => Some("a timestamp"),
             _ => None,
@@ -136,6 +140,12 @@ impl Input {
             }
             Input::Key => return Some(record.key.map(Cow::from).into()),
             Input::Headers => all_headers(record)?,
+            Input::Tags => {
+                spend(steps_for(record.size_bytes()))?;
+                let tags = event.tags();
+                spend(tags.len())?;
+                Vec::from_iter(tags.iter().map(|tag| Value::from(&**tag))).into()
+            }
             Input::Time => {
                 let searched = event.searched_bytes(Attribute::Time).unwrap_or(0);
                 spend(steps_for(record.headers.size_bytes() + searched))?;

@@ -47,6 +47,14 @@ fn a_filter_sees_every_part_of_an_event() {
 }
 
 #[test]
+fn the_tags_of_an_event_are_a_list() {
+    let event = r#"{"specversion":"1.0","id":"1","source":"s","type":"t","tags":"c:1, s:ada"}"#;
+    assert!(wants(r#""s:ada" in tags && tags.exists(tag, tag.startsWith("c:"))"#, event));
+    assert!(wants(r#"!("c:1" in tags) && size(tags) == 0"#, DATA));
+    assert!(Filter::new(r#"tags == "c:1""#).is_err(), "it could never be true");
+}
+
+#[test]
 fn an_event_whose_value_is_no_json_has_no_data() {
     for value in ["", "paid", r#"{"amount":120"#, r#"{"amount":120} x"#, &"[".repeat(100_000)] {
         for text in ["data.amount > 1", "!(data.amount > 1)", "has(data.amount)", "data != 1"] {
