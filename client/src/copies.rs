@@ -8,6 +8,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quipu_batch::RecordView;
+use quipu_event::Event;
 use quipu_proto::v1::{ErasedKey, ListErasedKeysResponse};
 use ring::digest::{SHA256, digest};
 use tokio::time::timeout;
@@ -46,7 +48,7 @@ pub struct Original {
     pub partition: TopicPartition,
     /// Its offset there.
     pub offset: u64,
-    /// Its key.
+    /// One of its [`erasure_keys`].
     pub key: Bytes,
 }
 
@@ -143,6 +145,15 @@ pub(crate) fn not_hidden_yet() -> DeadLetterError {
     let message = "the erasure of a copied event's key waits for a partition".to_owned();
     let error = CallError::rejected_locally(ErrorCode::LeaderUnknown, message);
     ReadError::from(CallError { retriable: true, ..error }).into()
+}
+
+/// The keys whose erasures remove a record: its own, and one that stands for each of its tags
+/// (docs/formats/copies.md).
+#[must_use]
+pub fn erasure_keys(record: &RecordView<'_>) -> Vec<Vec<u8>> {
+    let event = Event::new(0, record.clone());
+    let tags = event.tags().into_iter().map(|tag| [b"\xfftag ", tag.as_bytes()].concat());
+    record.key.map(<[u8]>::to_vec).into_iter().chain(tags).collect()
 }
 
 /// Stands for the copies of a key's events (docs/formats/copies.md).

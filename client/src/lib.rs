@@ -149,7 +149,7 @@ pub use config::{Backoff, ClientConfig, Clock, Connector, Socket};
 pub use consumer::{Consumer, ConsumerConfig, Missed, OutOfRange, StartAt};
 /// For the nodes, which keep an index for the members that call their HTTP API. No stable API.
 #[doc(hidden)]
-pub use copies::Original;
+pub use copies::{Original, erasure_keys};
 pub use dead_letters::{
     DeadLetter, DeadLetterError, DeadLetterList, DeadLetterStatus, DeadLetters,
 };

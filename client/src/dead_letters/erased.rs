@@ -3,9 +3,11 @@
 //! A writer reads a letter's *source* before it writes: the letter's own last record, or for a new
 //! letter its event. It reads that again if its write may have overtaken an erasure of the key.
 
+use quipu_event::Event;
+
 use super::index::Sequence;
 use super::{DeadLetter, DeadLetterError, DeadLetters, format};
-use crate::copies::{CopyWrite, missing, not_hidden_yet};
+use crate::copies::{CopyWrite, erasure_keys, missing, not_hidden_yet};
 use crate::{AppendRecord, ConsumedRecord, ReadError, TopicPartition};
 
 /// Limits the erasures after one write. Further letters are left to their tombstones.
@@ -30,7 +32,7 @@ impl DeadLetters {
         let written = self.write(all).await;
         let erasures = write.concurrent_erasures().await?;
         present.retain(|DeadLetter { record, .. }| {
-            record.key.as_ref().is_some_and(|key| erasures.has(&record.topic, key))
+            erasure_keys(&record.view()).iter().any(|key| erasures.has(&record.topic, key))
         });
         let (kept, gone) = self.split_by_source(present).await?;
         self.write(gone.iter().map(|letter| format::tombstone(letter)).collect()).await?;
@@ -51,9 +53,11 @@ impl DeadLetters {
         &self,
         letters: Vec<&'a DeadLetter>,
     ) -> Result<(Vec<&'a DeadLetter>, Vec<&'a DeadLetter>), ReadError> {
-        // An erasure that has spared the oldest event of a key has spared them all.
+        // An erasure that has spared the oldest event of a key has spared them all, unless it
+        // is that of a tag.
         if let [first, _, ..] = letters[..]
             && letters.iter().all(|it| Sequence::of(&it.record) == Sequence::of(&first.record))
+            && letters.iter().all(|it| Event::new(0, it.record.view()).tags().is_empty())
             && letters.is_sorted_by_key(|it| it.record.offset)
             && missing(&self.client, [self.source(first)]).await?.is_empty()
         {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quipu_client::Client;
+use quipu_client::{Client, RecordView, erasure_keys};
 use ring::digest::{Context, SHA256};
 
 use crate::error::RunError;
@@ -64,9 +64,10 @@ impl Erased {
         self.digests.is_empty() && !self.is_incomplete
     }
 
-    /// Whether an event of this key that was fetched earlier may be erased.
-    pub(crate) fn may_have(&self, topic: &str, key: &[u8]) -> bool {
-        self.is_incomplete || self.has(topic.as_bytes(), key)
+    /// Whether an event that was fetched earlier may be erased, by its key or by a tag.
+    pub(crate) fn may_have(&self, topic: &str, record: &RecordView<'_>) -> bool {
+        let is_erased = |key: &Vec<u8>| self.is_incomplete || self.has(topic.as_bytes(), key);
+        !self.is_empty() && erasure_keys(record).iter().any(is_erased)
     }
 
     /// Whether the nodes have erased the copies of this `TOPIC/KEY` in a topic.
@@ -108,14 +109,14 @@ mod tests {
 
     #[test]
     fn erasures_add_up_and_another_salt_leaves_every_key_in_doubt() {
-        let may_have = |erased: &Erased| {
-            ["ada", "bob", "eve"].map(|key| erased.may_have("people", key.as_bytes()))
-        };
+        let of = |key: &'static str| RecordView { key: Some(key.as_bytes()), ..Default::default() };
+        let may_have =
+            |erased: &Erased| ["ada", "bob", "eve"].map(|key| erased.may_have("people", &of(key)));
         let mut erased = erasure(1, "salt", "ada");
         erased.extend(erasure(2, "salt", "bob"));
         assert_eq!((erased.id_last, erased.key_count()), (2, 2));
         assert_eq!(may_have(&erased), [true, true, false]);
-        assert!(!erased.may_have("others", b"ada"));
+        assert!(!erased.may_have("others", &of("ada")));
 
         erased.extend(erasure(3, "other salt", "eve"));
         assert_eq!(may_have(&erased), [true; 3]);

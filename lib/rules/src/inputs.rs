@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use quipu_client::{Client, FetchOptions, GroupOffset, ReadError};
+use quipu_client::{Client, FetchOptions, GroupOffset, ReadError, RecordView};
 use tokio::time::{Instant, sleep};
 
 use crate::append_time::{Span, last_append_ms, limit_times};
@@ -152,10 +152,10 @@ impl Inputs {
     }
 
     /// Has the next round fetch a partition's events again if one of them may be erased.
-    pub(crate) fn refetch(&mut self, may_be_erased: impl Fn(&str, &[u8]) -> bool) {
+    pub(crate) fn refetch(&mut self, may_be_erased: impl Fn(&str, &RecordView<'_>) -> bool) {
         for partition in &mut self.partitions {
             if let Some(head) = partition.queue.front()
-                && partition.queue.keys().any(|key| may_be_erased(&partition.topic, key))
+                && partition.queue.records().any(|it| may_be_erased(&partition.topic, it))
             {
                 partition.next_offset = head.record().offset;
                 partition.queue = Queue::default();

@@ -69,11 +69,11 @@ impl Queue {
         }
     }
 
-    /// The keys of all events that are not taken.
-    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+    /// The events that are not taken.
+    pub(crate) fn records(&self) -> impl Iterator<Item = &RecordView<'_>> {
         let rest =
             self.fetches.iter().map(|fetch| &fetch.records.borrow_dependent()[fetch.taken_count..]);
-        rest.flatten().filter_map(|record| record.key)
+        rest.flatten()
     }
 
     pub(crate) fn is_empty(&self) -> bool {

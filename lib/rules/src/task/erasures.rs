@@ -43,7 +43,7 @@ impl Task<'_> {
             return Err(RunError::Cluster { source, may_pass: true });
         }
         if !erased.is_empty() {
-            inputs.refetch(|topic, key| erased.may_have(topic, key));
+            inputs.refetch(|topic, record| erased.may_have(topic, record));
         }
         self.remove_erased(&erased, Some(BTreeSet::from_iter(committed)), inputs).await
     }

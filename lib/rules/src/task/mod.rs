@@ -18,7 +18,7 @@ use bytes::Bytes;
 use quipu_batch::{Header, names};
 use quipu_client::{
     AppendError, AtomicAppend, FetchOptions, GroupOffset, Original, Position, ProduceRecord,
-    TopicPartition,
+    TopicPartition, erasure_keys,
 };
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
@@ -256,11 +256,13 @@ impl Task<'_> {
                 let topic_id = lineage.first_topic_id(event.partition, event.record.offset);
                 self.engine.apply(Input { topic, topic_id, event }, next.times().own_ms);
                 self.check_outputs(|| {
-                    Some(Source::Event(Original {
+                    let originals = erasure_keys(&event.record).into_iter().map(|key| Original {
                         partition: TopicPartition::new(topic, event.partition),
                         offset: event.record.offset,
-                        key: Bytes::copy_from_slice(event.record.key?),
-                    }))
+                        key: Bytes::from(key),
+                    });
+                    let originals = Vec::from_iter(originals);
+                    (!originals.is_empty()).then_some(Source::Event(originals))
                 });
                 inputs.pop(at);
             }

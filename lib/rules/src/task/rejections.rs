@@ -15,11 +15,10 @@ use crate::rule::Rule;
 
 /// What an output is made of.
 pub(super) enum Source {
-    Event(Original),
+    /// An event, once for each key by which it can be erased.
+    Event(Vec<Original>),
     /// The state of a timer, which had followed the erasures up to this id.
-    State {
-        erasure_id: u64,
-    },
+    State { erasure_id: u64 },
 }
 
 /// The rejections of one commit.
@@ -34,8 +33,8 @@ pub(super) struct Rejections {
 impl Rejections {
     pub(super) fn add(&mut self, copy: &ProduceRecord, source: Option<Source>) {
         match source {
-            Some(Source::Event(original)) => {
-                self.events.entry(copy.topic.clone()).or_default().push(original);
+            Some(Source::Event(originals)) => {
+                self.events.entry(copy.topic.clone()).or_default().extend(originals);
             }
             Some(Source::State { erasure_id }) => {
                 let headers = copy.headers.iter().filter(|header| header.name == COPY_OF);

@@ -62,8 +62,7 @@ impl<'a> ErasureWatch<'a> {
 
     /// Postpones an event that may be erased, and has the member end.
     pub(super) fn check(&self, record: &ConsumedRecord) -> Result<(), HandlerError> {
-        let Some(key) = &record.key else { return Ok(()) };
-        if self.erased.lock().may_have(&record.topic, key) {
+        if self.erased.lock().may_have(&record.topic, &record.view()) {
             self.stale.notify_one();
             return Err(HandlerError::postponed(ASK_EVERY));
         }

@@ -134,6 +134,27 @@ mod tests {
     }
 
     #[test]
+    fn a_tag_hides_its_events_and_their_letters_and_rejected_copies() {
+        let (salt, mut erased) = (TopicId(uuid::Uuid::nil()), ErasedKeys::default());
+        let keys = [key_of_tag("ada"), key_of_copies(b"people", &key_of_tag("bob"))];
+        erased.add(salt, &Vec::from_iter((1..).zip(keys.map(|key| KeyDigest::of(salt, &key)))), 5);
+        let is_hidden = |headers: &[(&'static str, &'static str)], value: &str| {
+            let headers = Vec::from_iter(headers.iter().map(|&(name, it)| Header::new(name, it)));
+            let (value, headers) = (Some(value.as_bytes()), headers[..].into());
+            erased.hides(&RecordView { value, headers, ..RecordView::default() })
+        };
+        assert!(is_hidden(&[(names::TAGS, "c, ada")], ""));
+        assert!(!is_hidden(&[(names::TAGS, "adam,bob")], ""));
+        let rejected = [(names::TAGS, "bob"), ("ce_rejected", "late"), ("ce_origin", "people/0:7")];
+        assert!(is_hidden(&rejected, ""));
+        for (tags, expected) in [("c,bob", true), ("c", false)] {
+            let event = format!(r#"{{"topic": "people", "headers": {{"ce_tags": "{tags}"}}}}"#);
+            let letter = format!(r#"{{"event": {event}}}"#);
+            assert_eq!(is_hidden(&[(names::TYPE, "quipu.dead-letter")], &letter), expected);
+        }
+    }
+
+    #[test]
     fn a_snapshot_is_hidden_under_any_name() {
         assert!(is_hidden("people\0v2\0a/b", &[], ""));
         assert!(!is_hidden("people\0v2\0a/b\0c", &[], ""));

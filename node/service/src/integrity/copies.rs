@@ -78,6 +78,7 @@ pub(super) fn unreached(
     metadata: &MetadataState,
     erased: &TopicName,
     holders: &BTreeSet<&TopicName>,
+    is_of_tag: bool,
     is_visible: impl Fn(&TopicName) -> bool,
 ) -> Vec<String> {
     let (mut shown, mut hidden) = (BTreeSet::new(), BTreeSet::new());
@@ -98,9 +99,10 @@ pub(super) fn unreached(
             found.insert(format!("topic {name} may have copies, but lacks {COPIES_OF}"));
         }
         if let Some(rules) = rules_of(metadata, name).filter(|_| holders.contains(name)) {
+            let states = if is_of_tag { "their states" } else { "what they have folded with `by`" };
             found.insert(format!(
-                "the rules {rules} keep their outputs, what they have folded with `by`, and an \
-                 event that they were rejecting during this call"
+                "the rules {rules} keep their outputs, {states}, and an event that they were \
+                 rejecting during this call"
             ));
         }
     }

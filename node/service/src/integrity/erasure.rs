@@ -33,6 +33,7 @@ struct Eraser<'a> {
     metadata: Arc<MetadataState>,
     requested_ms: u64,
     now: bool,
+    is_of_tag: bool,
     deadline: Instant,
     arrived: Instant,
     /// The caller's.
@@ -80,18 +81,27 @@ async fn erase_events(
         Erased::Key(key) => ("key", key.to_vec()),
         Erased::Tag(tag) => ("tag", key_of_tag(tag)),
     };
-    let is_tag = matches!(erased, Erased::Tag(_));
+    let is_of_tag = matches!(erased, Erased::Tag(_));
     let requested_ms = node.clock().now_ms();
     let erased = async {
         let arrived = Instant::now();
         let deadline = arrived + limits::CALL_WITHIN;
         let metadata = metadata_with(&node, &topic, deadline).await?;
-        if is_tag {
+        if is_of_tag {
             check_tag_erasure(&metadata, &topic)?;
         }
         let now = now || copies::follows_hurry(&node, &topic, deadline).await?;
-        let mut eraser =
-            Eraser { ctx, node, metadata, requested_ms, now, deadline, arrived, timeout };
+        let mut eraser = Eraser {
+            ctx,
+            node,
+            metadata,
+            requested_ms,
+            now,
+            is_of_tag,
+            deadline,
+            arrived,
+            timeout,
+        };
         eraser.run(&topic, &key).await
     };
     let what = format!("erase a {kind}, requested_ms={requested_ms}");
@@ -163,7 +173,7 @@ impl Eraser<'_> {
         let mut erasure = v1::Erasure {
             relatives: own[1..].iter().map(|(_, erase)| erase.topic.to_string()).collect(),
             copies: shown.map(ToString::to_string).collect(),
-            unreached: copies::unreached(&metadata, topic, &holders, is_visible),
+            unreached: copies::unreached(&metadata, topic, &holders, self.is_of_tag, is_visible),
             other_ids: all[1..].iter().map(|(id, _)| *id).collect(),
             ..survey.describe_erasure(&metadata, id, erasure)
         };
