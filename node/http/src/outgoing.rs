@@ -46,6 +46,7 @@ pub(crate) struct Event {
     time: Option<String>,
     causationid: Option<String>,
     correlationid: Option<String>,
+    /// The tags of its headers `ce_tags`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     tags: Vec<String>,
     /// In a trace, the index of the event's cause.
@@ -105,8 +106,7 @@ impl Event {
             data = serde_json::from_slice(&on_one_line(json.get().as_bytes())).ok();
         }
         let mut tags = Vec::new();
-        if parts.take(names::TAGS).is_some() {
-            parts.headers_repeated.remove(names::TAGS);
+        if parts.headers.contains_key(names::TAGS) {
             let event = quipu_event::Event::new(record.partition, record.view());
             tags.extend(event.tags().into_iter().map(Cow::into_owned));
         }

@@ -102,6 +102,9 @@ pub(super) async fn query_tags(
     Json(body): Json<TagSearch>,
 ) -> Reply<Json<TagPage>> {
     let topic = session.topic(Operation::Read, &path.topic).await?;
+    if body.backward && body.wait_ms.is_some_and(|ms| ms > 0) {
+        return Err(Problem::invalid("wait_ms: a backward query does not wait"));
+    }
     let options = TagOptions {
         from_offset: body.from_offset,
         before_offset: body.before_offset,
