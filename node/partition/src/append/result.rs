@@ -23,7 +23,7 @@ pub struct Appended {
 }
 
 /// Why a batch was not appended, or why its outcome is unknown.
-#[derive(Debug, Clone, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AppendError {
     #[error("this node does not lead the partition")]
     NotLeader { leader: Option<ReplicaAddr> },
@@ -45,10 +45,10 @@ pub enum AppendError {
     RecordConflict { record: u32, version: u64 },
     #[error(transparent)]
     TagConflict(TagConflict),
-    #[error("its condition could not be checked in time")]
-    ConditionUnchecked,
     #[error("its condition can't be checked: {0}")]
-    ConditionUnread(#[from] Box<ReadError>),
+    ConditionUnchecked(#[source] Cause),
+    #[error("its condition begins at offset {offset}, beyond the end {high_watermark}")]
+    ConditionBeyondEnd { offset: u64, high_watermark: u64 },
     #[error("the keys of offsets {offsets:?} are not indexed yet")]
     KeyIndexBehind { offsets: Range<u64> },
     #[error("the batch, with its keys, ids and conditions, is larger than a log entry may be")]
@@ -93,7 +93,7 @@ impl From<ReadError> for AppendError {
     fn from(failure: ReadError) -> Self {
         match failure {
             ReadError::NoLeader { leader } => Self::NotLeader { leader },
-            failure => Self::ConditionUnread(failure.into()),
+            failure => Self::ConditionUnchecked(Cause::new(failure)),
         }
     }
 }

@@ -74,6 +74,10 @@ impl Events<'_> {
         rules: &EventRules,
         deadline: Instant,
     ) -> Result<Option<Candidates>, ReadError> {
+        // The setting was removed after the caller had checked it.
+        if !rules.has_tags {
+            return Ok(None);
+        }
         let index = &self.partition.shared.events;
         let range = &join.range;
         let indexed_end = *index.end.borrow();

@@ -9,6 +9,7 @@
 use std::pin::pin;
 use std::sync::Arc;
 
+use node_core::cause::Cause;
 use node_core::partition::AppendBatch;
 use node_core::zoo::{self, Bug};
 use quipu_batch::BatchHeader;
@@ -18,7 +19,7 @@ use tokio::time::Instant;
 use super::join::Join;
 use super::query::Search;
 use super::{BatchTerms, Latch};
-use crate::{AppendError, Level, LoadToken, Partition, ReadError, ReadMemory};
+use crate::{AppendError, Level, LoadToken, Partition, ReadMemory};
 use node_raft::Role;
 use node_runtime::env::lazy_timeout_at;
 use node_runtime::limits;
@@ -103,12 +104,13 @@ impl Partition {
         if token.is_some_and(|token| !token.is_valid_at(leader)) {
             return Ok(Checked::Fails(TagConflict::Token));
         }
-        let (log_start, high_watermark) = self.offsets();
+        let high_watermark = self.offsets().1;
         if from_offset > high_watermark {
-            Err(ReadError::OutOfRange { offset: from_offset, log_start, high_watermark })?;
+            return Err(AppendError::ConditionBeyondEnd { offset: from_offset, high_watermark });
         }
         let mut search = Search::of(query, self.event_rules(), from_offset..high_watermark);
         let mut memory = memory.reservation(deadline - now);
+        let too_late = || AppendError::ConditionUnchecked(Cause::new("the check takes too long"));
         loop {
             // Without a latch, because it can wait for the disk, the index or a transaction.
             self.events().search(&mut search, deadline, &mut memory).await?;
@@ -116,7 +118,7 @@ impl Partition {
                 return Ok(Checked::Fails(TagConflict::Event { offset: event.offset }));
             }
             if Instant::now() >= deadline {
-                return Err(AppendError::ConditionUnchecked);
+                return Err(too_late());
             }
             if !search.rest.is_empty() {
                 continue;
@@ -124,7 +126,7 @@ impl Partition {
             let latch = self.latches.acquire(batch.clone(), Some(search.terms.clone()));
             if !zoo::is(Bug::TagsInFlightIgnored) {
                 let waited = lazy_timeout_at(deadline, pin!(latch.wait())).await;
-                waited.map_err(|_| AppendError::ConditionUnchecked)?;
+                waited.map_err(|_| too_late())?;
             }
             let range = search.rest.end..self.offsets().1;
             search.rest = range.clone();

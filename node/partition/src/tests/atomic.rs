@@ -10,13 +10,13 @@ use super::*;
 
 const BOTH: [Isolation; 2] = [Isolation::ReadUncommitted, Isolation::ReadCommitted];
 
-fn transaction(producer: u64, id: Option<&str>) -> Transaction {
+pub(super) fn transaction(producer: u64, id: Option<&str>) -> Transaction {
     let id = id.map(|id| TransactionalId::new(id).unwrap());
     Transaction { id, session: Session::new(producer, 0).unwrap(), number: 0 }
 }
 
 /// Appends one entry with a record for each transaction and timestamp.
-async fn write(partition: &Partition, records: &[(Option<&Transaction>, i64)]) {
+pub(super) async fn write(partition: &Partition, records: &[(Option<&Transaction>, i64)]) {
     let batches = records.iter().map(|&(transaction, timestamp_ms)| {
         let mut builder = BatchBuilder::new(Compression::None, 1 << 10);
         builder.push(&Record { timestamp_ms, ..Record::default() }).unwrap();
@@ -29,7 +29,7 @@ async fn write(partition: &Partition, records: &[(Option<&Transaction>, i64)]) {
     execute(partition, batches.collect()).await;
 }
 
-async fn end(partition: &Partition, transaction: &Transaction, decision: Decision) {
+pub(super) async fn end(partition: &Partition, transaction: &Transaction, decision: Decision) {
     let marker = marker_batch(&partition.config(), transaction.clone(), decision, 0);
     execute(partition, vec![marker]).await;
 }

@@ -31,6 +31,18 @@ struct Cleaned {
     heads: Vec<Head>,
 }
 
+pub(super) fn policy(partition: &Partition) -> CleanPolicy {
+    CleanPolicy {
+        config: partition.config(),
+        compaction: None,
+        erasure_id_due: 0,
+        uploads: false,
+        recalls: false,
+        local_retention: Retention::default(),
+        backup_interval_ms: 0,
+    }
+}
+
 impl Cleaned {
     async fn start(config: TopicConfig) -> Self {
         let (removed, tombstones, heads) = Default::default();
@@ -42,15 +54,7 @@ impl Cleaned {
     }
 
     fn policy(&self, compaction: Option<Compaction>) -> CleanPolicy {
-        CleanPolicy {
-            config: self.fixture.partition.config(),
-            compaction,
-            erasure_id_due: 0,
-            uploads: false,
-            recalls: false,
-            local_retention: Retention::default(),
-            backup_interval_ms: 0,
-        }
+        CleanPolicy { compaction, ..policy(&self.fixture.partition) }
     }
 
     fn set(&self, name: &str, value: &str) {

@@ -36,6 +36,7 @@ async fn check(Fixture { partition, model, .. }: &Fixture, mut query: FindQuery)
         Role::Id => names::ID,
         Role::Cause => names::CAUSE,
         Role::Correlation => names::CORRELATION,
+        Role::Tag | Role::Type => unreachable!("no search has them"),
     };
     let expected = model.kept_from(start).filter(|Stored { offset, record, .. }| {
         let has = |(role, value): &(Role, Bytes)| record.header(name(*role)) == Some(value);

@@ -128,7 +128,8 @@ impl Fixture {
         let topic = TopicName::new("t").unwrap();
         let parts = PartitionParts { topic, config, context, raft, shared, activity };
         let partition = Arc::new(Partition::new(parts));
-        partition.set_event_rules(EventRules::default());
+        let (rules, has_tags) = (EventRules::default(), partition.config().has_tags());
+        partition.set_event_rules(if has_tags { rules.with_tags(true) } else { rules });
         let mut tasks = JoinSet::new();
         let (following, indexing) = (partition.clone(), partition.clone());
         tasks.spawn(async move { following.follow_log_start().await });

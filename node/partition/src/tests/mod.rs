@@ -16,6 +16,7 @@ mod levels;
 mod model;
 mod on_disk;
 mod retention;
+mod tags;
 mod times;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

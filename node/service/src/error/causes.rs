@@ -63,14 +63,13 @@ impl ApiError {
                 ErrorCode::EndOffsetConflict,
                 format!("{what}: {failure}; read again, and decide again"),
             ),
-            AppendError::ConditionUnchecked => {
+            AppendError::ConditionUnchecked(_) => {
                 Self::overloaded(format!("the append to {what} is refused: {failure}; try again"))
             }
-            // A producer would take TIMED_OUT and CORRUPT_ENTRY for an unknown outcome.
-            AppendError::ConditionUnread(cause) => match Self::of_read(&cause, what, leader) {
-                error if error.retriable() => Self::overloaded(error.message),
-                error => error,
-            },
+            AppendError::ConditionBeyondEnd { .. } => Self::new(
+                ErrorCode::OffsetOutOfRange,
+                format!("the append to {what} is refused: {failure}; use a query's next_offset"),
+            ),
             AppendError::KeyIndexBehind { offsets } => Self::key_index_behind(what, &offsets),
             AppendError::TooLarge => {
                 Self::new(ErrorCode::BatchTooLarge, format!("{failure}; send fewer records"))

@@ -41,11 +41,13 @@ fn run_counting_panics(test: impl Future<Output = ()>) {
     builder.build().unwrap().block_on(test);
 }
 
-const METHODS: [&str; 44] = [
+const METHODS: [&str; 46] = [
     "/quipu.v1.Log/Append",
     "/quipu.v1.Log/AppendStream",
     "/quipu.v1.Commands/AppendAfterLoad",
     "/quipu.v1.Commands/CommandStream",
+    "/quipu.v1.Tags/AppendIf",
+    "/quipu.v1.Tags/Query",
     "/quipu.v1.Log/Fetch",
     "/quipu.v1.Log/ReadStream",
     "/quipu.v1.Log/Follow",
