@@ -6,7 +6,7 @@
 //! - `load`, `steady`, `pace`, `chunk`, `payload`: load generation;
 //! - `meter`: throughput and latency; `sample`: resource use;
 //! - `append`, `read`, `failover`, `groups`, `operate`, `idle`, `disk`, `events`, `keys`,
-//!   `aggregates`, `conditional`, `mixed`, `order`: the benchmarks;
+//!   `aggregates`, `conditional`, `mixed`, `order`, `tags`: the benchmarks;
 //! - `plan`: `quipu plan`, which sizes a cluster; `calibration`: its measurement;
 //! - `figure`, `report`, `plot`: output.
 
@@ -38,6 +38,7 @@ mod read;
 mod report;
 mod sample;
 mod steady;
+mod tags;
 mod target;
 mod topic;
 
@@ -70,6 +71,7 @@ async fn run_one(global: &GlobalArgs, command: BenchCommand) -> anyhow::Result<(
         BenchCommand::Failover(args) => failover::run(global, &args).await,
         BenchCommand::Events(args) => events::run(global, &args).await,
         BenchCommand::Keys(args) => keys::run(global, &args).await,
+        BenchCommand::Tags(args) => tags::run(global, &args).await,
         BenchCommand::Aggregates(args) => aggregates::run(global, &args).await,
         BenchCommand::Conditional(args) => conditional::run(global, &args).await,
         BenchCommand::Handlers(args) => handlers::run(global, &args).await,

@@ -45,6 +45,33 @@ pub enum BenchCommand {
     Handlers(HandlersBenchArgs),
     /// Read in one order: the latency of a subscriber, its cost to appends, and a replay
     Order(OrderBenchArgs),
+    /// Read the events of two tags and append one on that condition; repeats share one topic
+    Tags(TagsBenchArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub struct TagsBenchArgs {
+    /// The topic to create, which is kept
+    #[arg(long, value_name = "TOPIC", default_value = "bench-tags")]
+    pub(crate) topic: String,
+    /// Events in the topic before the first command
+    #[arg(long, value_name = "N", default_value_t = 100_000,
+        value_parser = clap::value_parser!(u64).range(..=10_000_000_000))]
+    pub(crate) events: u64,
+    /// Commands of each round
+    #[arg(long, value_name = "N", default_value_t = 20_000,
+        value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
+    pub(crate) commands: u64,
+    /// Commands in flight, which share one connection
+    #[arg(long, value_name = "N", default_value_t = 16,
+        value_parser = clap::value_parser!(u64).range(1..=4_096))]
+    pub(crate) clients: u64,
+    /// Rounds before the measured ones
+    #[arg(long, value_name = "N", default_value_t = 0,
+        value_parser = clap::value_parser!(u64).range(..=100))]
+    pub(crate) warmup_rounds: u64,
+    #[command(flatten)]
+    pub(crate) target: TargetArgs,
 }
 
 #[derive(Debug, clap::Args)]
