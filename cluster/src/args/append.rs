@@ -79,6 +79,8 @@ pub(crate) struct AppendArgs {
     /// written). The topic needs keys=indexed
     #[arg(long, value_name = "VERSION", requires = "keyed")]
     pub(crate) expect_version: Option<u64>,
+    #[command(flatten)]
+    pub(crate) tagging: Box<super::AppendTagArgs>,
     /// How long to try to append a record, up to 24h, or `unlimited`. If given, also how long to
     /// wait for the cluster [default: 2m; 30s with --atomic or a condition]
     #[arg(long, value_name = "TIME", value_parser = values::delivery_timeout)]
@@ -188,7 +190,10 @@ impl std::str::FromStr for HeaderArg {
 impl AppendArgs {
     /// Whether all records go into one atomic or conditional append.
     pub(crate) fn is_one_call(&self) -> bool {
-        self.atomic.is_on || self.expect_end.is_some() || self.expect_version.is_some()
+        self.atomic.is_on
+            || self.expect_end.is_some()
+            || self.expect_version.is_some()
+            || !self.tagging.unless.is_empty()
     }
 
     pub(crate) fn form(&self) -> InputArg {

@@ -10,8 +10,8 @@ use crate::output::template::Template;
 
 /// Help text of `--where`.
 pub(super) const FILTER_HELP: &str = "Only events for which this CEL expression is true, such as \
-    'type == \"order.paid\" && data.amount > 100'. It can name id, source, type, subject, time, \
-    key, headers, data, partition, offset and timestamp";
+    'type == \"order.paid\" && data.amount > 100'. It can name id, source, type, subject, tags, \
+    time, key, headers, data, partition, offset and timestamp";
 
 /// Help text of `--decode`.
 pub(super) const DECODE_HELP: &str = "Print each event's data as its value, Avro and Protobuf as \

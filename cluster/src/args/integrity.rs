@@ -10,11 +10,16 @@ pub(crate) struct EraseArgs {
     /// Name of the topic
     pub(crate) topic: String,
     /// The key, as text
-    #[arg(long, required_unless_present = "key_base64", allow_hyphen_values = true)]
+    #[arg(long, required_unless_present_any = ["key_base64", "tag"],
+        allow_hyphen_values = true)]
     pub(crate) key: Option<String>,
     /// A key that is not text
     #[arg(long, value_name = "KEY", conflicts_with = "key", value_parser = base64)]
     pub(crate) key_base64: Option<Bytes>,
+    /// Erase the events that have this tag instead
+    #[arg(long, conflicts_with_all = ["key", "key_base64"], allow_hyphen_values = true,
+        value_parser = super::tags::tag)]
+    pub(crate) tag: Option<String>,
     /// Rewrite the files at once, and wait for that
     #[arg(long)]
     pub(crate) now: bool,

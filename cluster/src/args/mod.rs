@@ -17,6 +17,7 @@ mod partition;
 mod read;
 mod rebalance;
 mod rules;
+mod tags;
 mod topic;
 mod transaction;
 mod upgrade;
@@ -44,6 +45,7 @@ pub(crate) use partition::{Before, MoveArgs, PartitionCommand};
 pub(crate) use read::{DEFAULT_FORMAT, KEY_FORMAT, KeysArgs, OnGap, POSITIONS_FORMAT, ReadArgs};
 pub(crate) use rebalance::{ApplyArgs, RebalanceCommand};
 pub(crate) use rules::{AfterFailureArg, DeadLettersCommand, ExecArgs, LettersArgs, RulesArgs};
+pub(crate) use tags::{AppendTagArgs, ItemsArg, QueryArgs};
 pub(crate) use topic::{CreateArgs, TopicCommand};
 pub(crate) use transaction::{AtomicArgs, TransactionCommand};
 pub(crate) use upgrade::{PaceArgs, RollbackArgs, RunArgs, UpgradeCommand};
@@ -86,6 +88,7 @@ pub(crate) enum Command {
     Append(AppendArgs),
     Read(ReadArgs),
     Keys(KeysArgs),
+    Query(QueryArgs),
     Consume(ConsumeArgs),
     /// List, retry or drop the events that a group's handlers gave up on
     #[command(subcommand)]
@@ -125,7 +128,7 @@ pub(crate) enum Command {
     Backup(BackupCommand),
     /// Bring back a topic or a whole cluster as it was at a moment; run it again to resume
     Restore(RestoreArgs),
-    /// Erase all events of a key, from every read and from the files of every node
+    /// Erase all events of a key or tag, from every read and from the files of every node
     Erase(EraseArgs),
     /// List the erasures, and what each still waits for
     Erasures,

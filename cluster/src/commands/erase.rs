@@ -19,13 +19,18 @@ const POLL: Duration = Duration::from_millis(500);
 const SILENT: Duration = Duration::from_secs(10);
 
 pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Result<()> {
-    confirm::deletion("the key's events in topic", &args.topic, args.yes)?;
-    let key = args.key.map(Into::into).or(args.key_base64).context("name a key")?;
+    let kind = if args.tag.is_some() { "tag" } else { "key" };
+    confirm::deletion(&format!("the {kind}'s events in topic"), &args.topic, args.yes)?;
+    let key = args.key.map(Into::into).or(args.key_base64);
     let admin = connect(global).await?.admin();
-    let begun = match admin.erase(&args.topic, key, args.now).await {
+    let begun = match &args.tag {
+        Some(tag) => admin.erase_tag(&args.topic, tag, args.now).await,
+        None => admin.erase(&args.topic, key.context("name a key")?, args.now).await,
+    };
+    let begun = match begun {
         Err(error @ AdminError::UnknownTopic { .. }) => bail!(
-            "{error}. If it was deleted, dead letters and a backup may still have the key: create \
-             the topic again, and erase the key there"
+            "{error}. If it was deleted, dead letters and a backup may still have the {kind}: \
+             create the topic again, and erase the {kind} there"
         ),
         begun => begun?,
     };
@@ -52,7 +57,9 @@ pub(super) async fn erase(global: &GlobalArgs, args: EraseArgs) -> anyhow::Resul
     }
     match erasure.done_ms {
         _ if is_json(global) => print_json(&erasure),
-        Some(_) => print_line(&format!("erasure {id}: no node has an event of this key any more")),
+        Some(_) => {
+            print_line(&format!("erasure {id}: no node has an event of this {kind} any more"))
+        }
         None => {
             let due = time(Some(erasure.due_ms));
             print_line(&format!(

@@ -21,6 +21,7 @@ mod offsets;
 mod partition;
 mod printer;
 mod proof;
+mod query;
 mod read;
 mod read_in_order;
 mod rebalance;
@@ -54,10 +55,16 @@ pub(crate) async fn run(cli: Cli) -> anyhow::Result<()> {
     }
     let prints_records = matches!(
         command,
-        Command::Read(_) | Command::Consume(_) | Command::Get(_) | Command::Run(_)
+        Command::Read(_)
+            | Command::Consume(_)
+            | Command::Get(_)
+            | Command::Query(_)
+            | Command::Run(_)
     );
     if global.output == OutputForm::Cloudevents && !prints_records {
-        return usage("-o cloudevents is only for `quipu read`, `consume`, `get` and `run`");
+        return usage(
+            "-o cloudevents is only for `quipu read`, `consume`, `get`, `query` and `run`",
+        );
     }
     let is_removal = matches!(
         command,
@@ -83,6 +90,7 @@ async fn dispatch(global: &GlobalArgs, command: Command) -> anyhow::Result<()> {
         Command::Get(args) => Box::pin(trace::get(global, args)).await,
         Command::Trace(args) => until_pipe_closed(Box::pin(trace::trace(global, args))).await,
         Command::State(args) => Box::pin(state::state(global, args)).await,
+        Command::Query(args) => Box::pin(query::run(global, args)).await,
         Command::Keys(args) => Box::pin(keys::list(global, args)).await,
         Command::History(args) => Box::pin(state::history(global, args)).await,
         Command::Diff(args) => Box::pin(state::diff(global, args)).await,

@@ -2,6 +2,7 @@
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
+use quipu_batch::{Header, names};
 use quipu_client::AppendRecord;
 use quipu_event::Path;
 use quipu_query::cloudevents::{EventRecord, record_of_line};
@@ -43,6 +44,9 @@ pub(crate) fn record_of(text: &Bytes, args: &AppendArgs) -> anyhow::Result<Parse
         record.headers.retain(|header| !header.name.eq_ignore_ascii_case(name.as_bytes()));
     }
     record.headers.extend(args.headers.iter().map(|header| header.0.clone()));
+    if !args.tagging.tags.is_empty() {
+        record.headers.push(Header::new(names::TAGS, args.tagging.tags.join(",")));
+    }
     let path = args.atomic.topic_path.as_ref();
     let path = path.filter(|path| path.find(text).is_some() || check_json(text).is_err());
     let topic = path.map(|path| scalar_at(path, text, "topic")).transpose()?;

@@ -20,3 +20,4 @@ mod pages;
 mod plan;
 mod rules;
 mod security;
+mod tags;

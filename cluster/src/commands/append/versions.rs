@@ -3,16 +3,17 @@
 
 use anyhow::ensure;
 use bytes::Bytes;
-use quipu_client::{AppendOptions, Client, KeyVersion, ReadKeyOptions, Topic};
+use quipu_client::{AppendOptions, Client, KeyVersion, ReadKeyOptions, TagCondition, Topic};
 use quipu_command::args::GlobalArgs;
 use quipu_command::interrupts::FINAL_REQUEST_TIMEOUT;
 use tokio::time::{Instant, timeout};
 
 use super::{Records, compression, has_setting, note_repeats, report, summary_of_one_call};
+use crate::args::ItemsArg;
 use crate::deliveries::{OffsetSpan, Summary};
 use crate::input::Parsed;
 
-/// Appends all records as one atomic batch, if the expected end offset and key version match.
+/// Appends all records as one atomic batch, if their conditions hold.
 pub(super) async fn append_if(
     global: &GlobalArgs,
     client: &Client,
@@ -43,6 +44,7 @@ pub(super) async fn append_if(
     let expected = key.clone().zip(args.expect_version);
     let partition = match args.partition {
         Some(partition) => partition,
+        None if !args.tagging.unless.is_empty() => 0,
         None => client.partition_of_key(&args.topic, &key.clone().unwrap_or_default()).await?,
     };
     let condition = AppendOptions {
@@ -54,12 +56,19 @@ pub(super) async fn append_if(
         ..Default::default()
     };
     let started = Instant::now();
-    let appended = client.append(&args.topic, partition, records, condition).await?;
+    let count = u64::try_from(records.len())?;
+    let appended = if args.tagging.unless.is_empty() {
+        client.append_raw(&args.topic, partition, records, condition).await?
+    } else {
+        let query = ItemsArg::query(&args.tagging.unless);
+        let from_offset = args.tagging.from_offset.unwrap_or(0);
+        let tags = TagCondition { query, from_offset, token: None };
+        Box::pin(client.append_if(&args.topic, records, &tags, condition)).await?
+    };
     let elapsed = started.elapsed();
     if appended.duplicate {
         note_repeats(topic, "all of them");
     }
-    let count = u64::from(appended.record_count);
 
     let span = appended
         .base_offset

@@ -19,6 +19,8 @@ const TABLE: &[(&str, &str, &str)] = &[
     ("append append_to_key", "{}", "write topic:t"),
     ("append_atomic", r#"{"parts":[{"topic":"t","events":[1]}]}"#, "write topic:t"),
     ("read follow list_keys read_key state history diff prove", "", "read topic:t"),
+    ("query_tags", "{}", "read topic:t"),
+    ("append_if", r#"{"events":[1]}"#, "write topic:t"),
     ("get trace", "?id=1&topics=t", "read topic:t"),
     ("describe_topic list_partitions", "", "describe topic:t"),
     ("create_topic", r#"{"name":"t"}"#, "create topic:t"),
