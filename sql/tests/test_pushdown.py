@@ -114,6 +114,24 @@ def test_a_scan_gets_only_the_rows_that_match(sql, source, shown):
     assert re.search(rf"output_rows={count}\b", scan), count
 
 
+def test_events_are_found_by_their_tags(cluster, sql):
+    topic = cluster.topic(1, tags="indexed")
+    for tags in ["a", "b"], ["b"], [], ["c", "a"]:
+        cluster.quipu("append", topic, *(f"--tag={tag}" for tag in tags), input="1")
+    assert rows(sql, f'SELECT _tags FROM "{topic}" WHERE offset > 1') == [([],), (["c", "a"],)]
+    for where, offsets, is_indexed in [
+        ("'a' = ANY(_tags)", [0, 3], True),
+        ("'a' = ANY(_tags) AND 'b' = ANY(_tags)", [0], True),
+        ("('c' = ANY(_tags) OR 'b' = ANY(_tags)) AND offset > 0", [1, 3], True),
+        ("'c' = ANY(_tags) OR offset = 2", [2, 3], False),
+        ("NOT 'a' = ANY(_tags)", [1, 2], False),
+        ("_tags @> ARRAY['a', 'c']", [3], False),
+    ]:
+        query = f'SELECT offset FROM "{topic}" WHERE {where}'
+        assert assert_same(sql, query) == [(offset,) for offset in offsets]
+        assert ("index=tag" in str(rows(sql, f"EXPLAIN {query}"))) == is_indexed, where
+
+
 def test_an_event_beyond_a_filters_limits_is_read_without_the_filter(cluster, sql):
     topic = cluster.topic(1)
     cluster.quipu("append", topic, input='{"a":' + "[" * 200 + "]" * 200 + '}\n{"a":"x"}')

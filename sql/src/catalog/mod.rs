@@ -30,7 +30,7 @@ pub use self::system::SystemTables;
 use self::views::Views;
 use crate::error::{Result, SqlError, SqlState, not_supported};
 use crate::session::{Session, read_only};
-use crate::topic::{OF_LOG, Snapshot, StateFunction, TopicTable};
+use crate::topic::{OPTIONAL, Snapshot, StateFunction, TopicTable};
 use crate::{dialect, limits};
 
 pub const DATABASE: &str = "quipu";
@@ -69,7 +69,7 @@ impl<'a> Catalog<'a> {
         depth: usize,
     ) -> BoxFuture<'_, Result<LogicalPlan>> {
         async move {
-            let is_whole = names_column_of_log(&statement);
+            let is_whole = names_optional_column(&statement);
             if depth == 0 && dialect::names_table_by_cast(&statement) {
                 self.describe_tables().await?;
             }
@@ -257,14 +257,15 @@ impl<'a> Catalog<'a> {
     }
 }
 
-fn names_column_of_log(statement: &Statement) -> bool {
+fn names_optional_column(statement: &Statement) -> bool {
     let search = visit_expressions(statement, |expression| {
         let name = match expression {
             Expr::Identifier(name) => Some(name),
             Expr::CompoundIdentifier(parts) => parts.last(),
             _ => None,
         };
-        match name.is_some_and(|name| OF_LOG.iter().any(|it| name.value.eq_ignore_ascii_case(it))) {
+        match name.is_some_and(|name| OPTIONAL.iter().any(|it| name.value.eq_ignore_ascii_case(it)))
+        {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use datafusion::arrow::array::{ArrayRef, Int32Array, Int64Array, LargeStringBuilder, RecordBatch};
 use datafusion::arrow::array::{
-    RecordBatchOptions, StringArray, StringBuilder, TimestampMicrosecondArray,
+    ListBuilder, RecordBatchOptions, StringArray, StringBuilder, TimestampMicrosecondArray,
 };
 use datafusion::arrow::datatypes::{DataType, Field, Schema, SchemaRef, TimeUnit};
 use quipu_client::event::{Attribute, Event};
@@ -23,9 +23,14 @@ pub const TIMES_MS: Range<i64> = -62_135_596_800_000..253_402_300_800_000;
 /// The columns that need no schema from a registry.
 pub const OF_RECORD: [&str; 4] = ["partition", "offset", "timestamp", "key"];
 
-/// The columns that a node looks up. Only a statement that names one has them, so that they change
-/// no `SELECT *` and cost other statements nothing.
+/// Only a statement that names one of these columns has them, so that they change no `SELECT *` and
+/// cost other statements nothing. The columnar copy lacks them.
+pub const OPTIONAL: [&str; 4] = [OF_LOG[0], OF_LOG[1], OF_LOG[2], TAGS];
+
+/// The columns that a node looks up.
 pub const OF_LOG: [&str; 3] = ["_position", "_appended_at", "_version"];
+
+pub const TAGS: &str = "_tags";
 
 /// Takes one event at a time, while its bytes are in the processor's cache.
 pub struct Builder {
@@ -39,6 +44,7 @@ enum Column {
     /// It was made from the records alone.
     Complete(ArrayRef),
     Attribute(Attribute, StringBuilder),
+    Tags(ListBuilder<StringBuilder>),
     Headers(LargeStringBuilder),
     Data(LargeStringBuilder),
 }
@@ -55,10 +61,12 @@ pub fn schema(time_zone: &Arc<str>) -> SchemaRef {
     Arc::new(Schema::new(fields))
 }
 
-/// The [`schema`], and the columns [of the log](OF_LOG).
+/// The [`schema`], and the [optional](OPTIONAL) columns.
 pub fn whole_schema(time_zone: &Arc<str>) -> SchemaRef {
-    let types = [DataType::Utf8, timestamp_type(time_zone), DataType::Int64];
-    let more = OF_LOG.into_iter().zip(types).map(|(name, it)| Arc::new(Field::new(name, it, true)));
+    let texts = DataType::new_list(DataType::Utf8, true);
+    let types = [DataType::Utf8, timestamp_type(time_zone), DataType::Int64, texts];
+    let more =
+        OPTIONAL.into_iter().zip(types).map(|(name, it)| Arc::new(Field::new(name, it, true)));
     Arc::new(Schema::new(Vec::from_iter(schema(time_zone).fields().iter().cloned().chain(more))))
 }
 
@@ -101,6 +109,7 @@ impl Builder {
             "type" => attribute(Attribute::Type),
             "source" => attribute(Attribute::Source),
             "subject" => attribute(Attribute::Subject),
+            TAGS => Column::Tags(ListBuilder::with_capacity(StringBuilder::new(), count)),
             "headers" => Column::Headers(json(|it| it.headers.size_bytes())),
             _ => Column::Data(json(|it| it.value.map_or(0, <[u8]>::len))),
         });
@@ -115,6 +124,7 @@ impl Builder {
                 Column::Attribute(attribute, texts) => {
                     texts.append_option(event.attribute(*attribute).as_deref().map(text));
                 }
+                Column::Tags(lists) => lists.append_value(event.tags().into_iter().map(Some)),
                 Column::Headers(texts) => texts.append_value(headers(event)),
                 Column::Data(texts) => texts.append_option(data(event)),
             }
@@ -126,6 +136,7 @@ impl Builder {
             Column::Partition(numbers) => Arc::new(Int32Array::from(numbers)) as ArrayRef,
             Column::Complete(array) => array,
             Column::Attribute(_, mut texts) => Arc::new(texts.finish()),
+            Column::Tags(mut lists) => Arc::new(lists.finish()),
             Column::Headers(mut texts) | Column::Data(mut texts) => Arc::new(texts.finish()),
         });
         batch(&self.schema, self.row_count, arrays)

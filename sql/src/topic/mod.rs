@@ -30,7 +30,7 @@ use quipu_client::event::Mapping;
 use quipu_client::{Client, Position};
 use tokio::sync::OnceCell;
 
-pub use self::columns::OF_LOG;
+pub use self::columns::OPTIONAL;
 pub use self::copy::{Copier, CopyAccess};
 pub use self::erasures::ErasureCheck;
 pub use self::fields::push_into_scans;
@@ -70,7 +70,7 @@ pub struct Warning(Mutex<Option<String>>);
 pub struct TopicTable {
     pub snapshot: Arc<Snapshot>,
     pub name: String,
-    /// Whether it has the columns [of the log](OF_LOG).
+    /// Whether it has the [optional](OPTIONAL) columns.
     pub is_whole: bool,
     /// Further columns, for the fields of `data` that an optimized plan uses.
     pub fields: Vec<Field>,

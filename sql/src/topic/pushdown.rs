@@ -12,10 +12,11 @@ use datafusion::logical_expr::expr::{BinaryExpr, Cast, InList, TryCast};
 use datafusion::logical_expr::utils::{split_binary, split_conjunction};
 use datafusion::logical_expr::{Expr, Operator};
 use datafusion::sql::unparser::expr_to_sql;
+use quipu_client::event::check_tag;
 use serde_json::Value;
 
 use super::Topic;
-use super::columns::{TIMES_MS, is_verbatim};
+use super::columns::{TAGS, TIMES_MS, is_verbatim};
 use crate::json::Function;
 
 /// Below the nodes' limits.
@@ -43,6 +44,8 @@ pub struct Pushdown {
 pub enum Index {
     Id,
     Key,
+    /// An event has any of the tags.
+    Tag,
 }
 
 /// A condition that the nodes can check.
@@ -83,7 +86,12 @@ impl Pushdown {
             offsets: start..end,
             timestamps_ms: earliest..=latest,
             index: lookup(Index::Id, "events", "id", IDS_MAX)
-                .or_else(|| lookup(Index::Key, "keys", "key", KEYS_MAX)),
+                .or_else(|| lookup(Index::Key, "keys", "key", KEYS_MAX))
+                .or_else(|| {
+                    let mut all = filters.iter().filter_map(|expr| any_of_tags(expr, 0));
+                    let tags = all.find(|tags| (1..=IDS_MAX).contains(&tags.len()))?;
+                    topic.indexes("tags").then_some((Index::Tag, tags))
+                }),
             filter,
             filtered,
         }
@@ -108,6 +116,7 @@ impl fmt::Display for Pushdown {
         match (&self.index, self.timestamp_ms_min()) {
             (Some((Index::Id, _)), _) => return f.write_str(", index=id"),
             (Some((Index::Key, _)), _) => return f.write_str(", index=key"),
+            (Some((Index::Tag, _)), _) => return f.write_str(", index=tag"),
             (None, Some(_)) => f.write_str(", index=timestamp")?,
             (None, None) => {}
         }
@@ -233,6 +242,32 @@ impl<'a> Condition<'a> {
             Self::Within("partition", range) => range.contains(&number.into()),
             _ => true,
         }
+    }
+}
+
+/// Tags of which an event must have one, as in `'a' = ANY(_tags) OR 'b' = ANY(_tags)`.
+fn any_of_tags(expr: &Expr, depth: usize) -> Option<Vec<String>> {
+    let part = |part| any_of_tags(part, depth + 1);
+    match expr {
+        _ if depth > FILTER_DEPTH_MAX => None,
+        Expr::BinaryExpr(BinaryExpr { op: Operator::And, .. }) => {
+            split_conjunction(expr).into_iter().find_map(part)
+        }
+        Expr::BinaryExpr(BinaryExpr { op: Operator::Or, .. }) => {
+            let parts = split_binary(expr, Operator::Or).into_iter().map(part);
+            Some(parts.collect::<Option<Vec<_>>>()?.concat())
+        }
+        Expr::ScalarFunction(call) => match (call.name(), &call.args[..]) {
+            // The dialect adds it to each `ANY`. It is never true.
+            ("any_of_none", _) => Some(Vec::new()),
+            ("array_has", [array, element]) => {
+                without_casts(array).0.try_as_col().filter(|column| column.name() == TAGS)?;
+                let tag = element.as_literal()?.try_as_str().flatten()?;
+                check_tag(tag).is_ok().then(|| vec![tag.to_owned()])
+            }
+            _ => None,
+        },
+        _ => None,
     }
 }
 

@@ -9,7 +9,9 @@ use futures::{Stream, stream};
 use quipu_client::{
     ConsumedRecord, ErrorCode, FetchOptions, FetchedBatches, FindOptions, Position,
 };
-use quipu_client::{ReadError, ReadKeyOptions, RecordView, Sought, TopicPartition};
+use quipu_client::{
+    ReadError, ReadKeyOptions, RecordView, Sought, TagOptions, TagQuery, TopicPartition,
+};
 
 use super::Scan;
 use super::pushdown::Index;
@@ -43,6 +45,7 @@ struct Reader {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Step {
     FindIds,
+    QueryTags,
     ReadKey { number: usize, after_version: u64 },
     SeekTime,
     Filter,
@@ -58,6 +61,7 @@ pub fn pages(
     let step = match scan.pushdown.index {
         Some((Index::Id, _)) => Step::FindIds,
         Some((Index::Key, _)) => Step::ReadKey { number: 0, after_version: 0 },
+        Some((Index::Tag, _)) => Step::QueryTags,
         None => Step::SeekTime,
     };
     stream::try_unfold(Reader { scan, partition, offsets, step }, move |mut reader| async move {
@@ -99,6 +103,7 @@ impl Reader {
         let sought = scan.pushdown.index.as_ref().map_or(&[][..], |(_, values)| values);
         match self.step {
             Step::FindIds if !sought.is_empty() => return self.find(scan, sought).await,
+            Step::QueryTags => return self.query_tags(scan, sought).await,
             Step::ReadKey { number, after_version } if number < sought.len() => {
                 return self.read_key(scan, &sought[number], number, after_version).await;
             }
@@ -133,6 +138,24 @@ impl Reader {
         }
         self.offsets.start = self.offsets.start.max(found.next_offset);
         Ok(Content::Records(found.records))
+    }
+
+    async fn query_tags(&mut self, scan: &Scan, tags: &[String]) -> Result<Content, ReadError> {
+        let query = tags.iter().fold(TagQuery::default(), |query, tag| query.or_tagged([tag]));
+        let (from_offset, before_offset) = (self.offsets.start, Some(self.offsets.end));
+        let options = TagOptions { from_offset, before_offset, ..<_>::default() };
+        match scan.snapshot.client.query_tags(&scan.topic, &query, options).await {
+            Ok(page) => {
+                self.offsets.start = if page.more { page.next_offset } else { self.offsets.end };
+                Ok(Content::Records(page.records))
+            }
+            // A scan reports the events that retention has deleted meanwhile.
+            Err(ReadError::OffsetOutOfRange { .. }) => {
+                self.step = Step::SeekTime;
+                Ok(NOTHING)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Each partition is asked, because a producer may have put a key into any.

@@ -28,7 +28,7 @@ use super::format::Footer;
 use crate::error::Result;
 use crate::limits;
 use crate::topic::fields::{self, DATA, FieldColumn};
-use crate::topic::{OF_LOG, Pushdown, Scan, Snapshot, Topic, columns};
+use crate::topic::{OPTIONAL, Pushdown, Scan, Snapshot, Topic, columns};
 
 type Batches = BoxStream<'static, Result<RecordBatch>>;
 /// A row group's number, its chunks, and those of its offsets that are wanted.
@@ -79,7 +79,7 @@ impl CopyScan {
                 all.push(table.field_with_name(&name).ok().cloned().or(fields::field(&name))?);
             }
         }
-        if all.iter().any(|field| OF_LOG.contains(&field.name().as_str())) {
+        if all.iter().any(|field| OPTIONAL.contains(&field.name().as_str())) {
             return None;
         }
         let schema = Arc::new(Schema::new(all));
