@@ -35,7 +35,6 @@ def test_a_query_finds_events_by_all_tags_of_any_item(connect, topic):
     client.append(topic, [both, *others])
     read = client.read(topic)
     assert [it["tags"] for it in read] == [list(it.tags) for it in [both, *others]]
-    assert "ce_tags" not in read[0]["headers"]
     for query, found in [
         ([MATH], [0, 1]),
         ([QueryItem(tags=both.tags)], [0]),

@@ -158,7 +158,8 @@ export class Scenario<E = Untyped> {
     const [name, { topic }] = [nameOf(part), part];
     const add = (to: Map<string, EventJson[]>, event: EventJson) =>
       to.set(name, [...(to.get(name) ?? []), event]);
-    const events = part.events.map(({ data, data_base64, tags, ...attributes }) => {
+    const events = part.events.map(({ data, data_base64, ...attributes }) => {
+      const { tags } = attributes;
       const offset = this.#events.get(name)?.length ?? 0;
       const extensions = Object.entries(attributes).filter(
         ([it]) => it !== "specversion" && !ATTRIBUTES.includes(it),
