@@ -311,6 +311,16 @@ def test_errors_are_those_of_the_library(monkeypatch):
         factory().application_recorder().max_notification_id()
 
 
+def test_a_read_from_a_deleted_position_is_not_taken_for_the_end(cluster):
+    recorder = factory().application_recorder()
+    recorder.insert_events([stored("a", it) for it in range(4)])
+    cluster.quipu("partition", "trim", recorder.topic, 0, "--before", 2, "--yes")
+    with pytest.raises(OperationalError, match="OFFSET_OUT_OF_RANGE"):
+        recorder.select_notifications(2, 10)
+    assert versions(recorder.select_notifications(3, 10)) == [2, 3]
+    assert recorder.select_notifications(9, 10) == []
+
+
 def test_another_thread_stops_a_subscription_that_waits():
     subscription = factory().application_recorder().subscribe()
     with ThreadPoolExecutor() as threads, subscription:

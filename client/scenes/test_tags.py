@@ -139,7 +139,7 @@ def test_events_have_their_tags_on_every_route(cluster, client):
     loaded, queried = client.load(topic, "k").events, client.query(topic).events
     for events in list(client.read(topic)), loaded, queried, consumed:
         assert [it.tags for it in events] == [["b", "a"]] * 5 + [[]]
-        assert not any("ce_tags" in it.headers for it in events)
+        assert [it.headers.get("ce_tags") for it in events] == ["b,a"] * 5 + [None]
     assert len(client.query(topic, A).events) == 5
 
 
@@ -163,7 +163,7 @@ def test_the_limits_hold_exactly_and_bad_requests_are_refused(cluster, client, t
     queries = [{}, ["a"], [{"tags": "a"}], [{"tag": ["a"]}], [{"tags": ["a,b"]}], too_many]
     bad = [("query", {"query": it}) for it in queries]
     bad += [("query", it) for it in [{"limit": 0}, {"limit": 10_001}, {"from_offset": -1}]]
-    bad += [("query", it) for it in [{"after": 1}, b"{"]]
+    bad += [("query", it) for it in [{"after": 1}, {"backward": True, "wait_ms": 1}, b"{"]]
     conditions = [{"query": it, "from_offset": 0} for it in queries]
     conditions += [{"query": [], "from_offset": 1, "token": "?"}, {"query": [], "after": 1}]
     bad += [("append", {"events": [event([])], "condition": it}) for it in conditions]

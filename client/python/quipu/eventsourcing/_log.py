@@ -57,7 +57,10 @@ class Log:
             except QuipuError as error:
                 if error.code != "OFFSET_OUT_OF_RANGE":
                     raise
-            last = self.client.query(self.topic, backward=True, limit=1)
+                last = self.client.query(self.topic, backward=True, limit=1)
+                # The same code stands for deleted events, which a reader must not skip unawares.
+                if start < last.log_start_offset:
+                    raise
         # The topic may have grown since the refusal, by events that this query has not looked at.
         end = min(start, last.next_offset)
         return replace(last, query=query, events=[], start_offset=end, next_offset=end, more=False)
