@@ -51,6 +51,8 @@ pub enum Exposure {
     Rules(&'static str),
     /// Readers in one order.
     Order(&'static str),
+    /// All features at once.
+    Everything(&'static str),
     /// Power cuts at every write and sync of one node (`quipu-sim cuts`).
     Cuts,
     /// The loss of a node under many partitions (`quipu-sim load failover`).
@@ -101,6 +103,11 @@ pub const CHECKS: &[(&str, &[&str])] = &[
     ("backups_are_whole", &["backup-damaged", "backup-not-in-store", "no-new-backup"]),
     ("rules_emit_once", &["rule-output-differs", "runner-ended"]),
     ("one_order_holds", &["order-differs", "before-its-cause", "atomic-incomplete", "order-stale"]),
+    ("reads_are_complete", &["record-missing"]),
+    (
+        "tag_conditions_hold",
+        &["race-won-twice", "false-conflict", "retry-conflicts", "old-token-accepted"],
+    ),
     ("metadata_agrees", &["metadata-differ"]),
     ("levels_are_kept", &["finalized-too-early", "refused-wrongly", "used-too-early"]),
     (
@@ -146,8 +153,8 @@ macro_rules! planted_bugs {
 }
 
 use Exposure::{
-    Access, Aggregates, Backup, Compaction, Cuts, Events, Groups, Kafka, Load, Order, Rules, Seeds,
-    Transactions, WithoutSegments,
+    Access, Aggregates, Backup, Compaction, Cuts, Events, Everything, Groups, Kafka, Load, Order,
+    Rules, Seeds, Transactions, WithoutSegments,
 };
 
 planted_bugs! {
@@ -274,6 +281,8 @@ planted_bugs! {
     OrderIgnoresToken: "one order", ["one_order_holds"], Order("clock-step"), true;
     RuleOutputsFirst: "rules", ["rules_emit_once"], Rules("crash,slow-disk"), true;
     RuleStateStays: "rules", ["rules_emit_once"], Rules("none"), true;
+    TagsInFlightIgnored: "tags", ["tag_conditions_hold"], Everything("none"), true;
+    TagTailUnread: "tags", ["reads_are_complete", "tag_conditions_hold"], Everything("none"), true;
 }
 
 #[cfg(test)]
@@ -301,8 +310,8 @@ mod tests {
         for planted in PLANTED_BUGS {
             if let Seeds(faults) | Groups(faults) | Kafka(faults) | Events(faults)
             | Aggregates(faults) | Access(faults) | Transactions(faults)
-            | Compaction(faults) | Backup(faults) | Rules(faults) | Order(faults) =
-                planted.exposure
+            | Compaction(faults) | Backup(faults) | Rules(faults) | Order(faults)
+            | Everything(faults) = planted.exposure
             {
                 assert!(FaultChoice::parse(faults).is_ok(), "{:?}: {faults}", planted.bug);
             }

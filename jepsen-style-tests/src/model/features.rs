@@ -70,6 +70,8 @@ pub enum Feature {
     Proof,
     KafkaCommitted,
     KafkaUncommitted,
+    /// Only the topic with tags has it.
+    TagQuery,
 }
 
 /// Each pair has its lesser feature first.
@@ -77,21 +79,27 @@ pub enum Feature {
 pub struct Pairs(BTreeSet<(Feature, Feature)>);
 
 impl Feature {
-    /// All read paths.
+    /// The read paths of the topics without tags.
     pub fn paths() -> impl Iterator<Item = Self> {
-        Self::value_variants().iter().copied().filter(|it| *it >= Self::Fetch)
+        Self::value_variants()
+            .iter()
+            .copied()
+            .filter(|it| (Self::Fetch..Self::TagQuery).contains(it))
     }
 
     /// Whether one record can have this feature and a greater one.
     fn can_meet(self, greater: Self) -> bool {
         use Feature as F;
         let alternatives =
-            [F::Append..=F::KafkaTransaction, F::Gzip..=F::Zstd, F::Fetch..=F::KafkaUncommitted];
+            [F::Append..=F::KafkaTransaction, F::Gzip..=F::Zstd, F::Fetch..=F::TagQuery];
         let is_impossible = match (self, greater) {
             // The client library writes neither codec, and Kafka's protocol has only the header.
             (F::Append | F::Atomic, F::Gzip | F::Snappy) => true,
             (F::KafkaProduce | F::KafkaTransaction | F::Gzip | F::Snappy, F::Condition) => true,
             (F::Condition, F::VersionHeader) => true,
+            // The topic with tags has no versions, unique ids or followers.
+            (F::Condition | F::VersionHeader | F::Keys | F::UniqueIds, F::TagQuery) => true,
+            (F::Seek | F::Expiry | F::Handler | F::Rule, F::TagQuery) => true,
             _ => alternatives.iter().any(|it| it.contains(&self) && it.contains(&greater)),
         };
         self < greater && !is_impossible

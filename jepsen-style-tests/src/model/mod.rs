@@ -5,6 +5,7 @@
 //!
 //! - `log`: derives which records each life of a topic has, and where.
 //! - `reads`: what any read path may return or leave out. `versions`: the versions of keys.
+//! - `tags`: which conditions on tags may hold, and which may fail.
 //! - `followers`: handlers, rules, and the copies that they make.
 //! - `features`: which pairs of features have met.
 //!
@@ -15,6 +16,7 @@ mod features;
 mod followers;
 mod log;
 mod reads;
+mod tags;
 #[cfg(test)]
 mod tests;
 mod versions;
@@ -27,6 +29,7 @@ use serde::{Deserialize, Serialize};
 pub use self::features::{Feature, Pairs};
 pub use self::followers::{Audit, Copies, GroupOffset, HandlerCall, Outputs};
 use self::log::Log;
+pub use self::tags::{Condition, Conflict, Item, Query, Token};
 
 /// Orders the starts and ends of all calls. No two are equal, and none is 0.
 pub type Tick = u64;
@@ -43,6 +46,7 @@ pub struct Model {
     pub lives: Vec<Life>,
     pub appends: Vec<Append>,
     pub records: Vec<Record>,
+    pub conditions: Vec<Condition>,
     pub erasures: Vec<Erasure>,
     pub trims: Vec<Trim>,
     pub reads: Vec<Read>,
@@ -118,6 +122,8 @@ pub struct Record {
     pub id: Number,
     /// Its event type.
     pub kind: u8,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub tags: BTreeSet<String>,
     pub timestamp_ms: i64,
     pub expected_version: Option<u64>,
     /// As the acknowledgement has it.
@@ -152,7 +158,8 @@ pub struct Read {
     pub is_linearizable: bool,
     /// It claims to have all selected records at these offsets.
     pub covered: Range<u64>,
-    /// It claims to have all selected records that were committed before it began.
+    /// It claims to have all selected records from the start of `covered` on that were committed
+    /// before it began.
     pub is_complete: bool,
     /// It has failed, because records that it needs were removed.
     pub is_gone: bool,
@@ -172,6 +179,7 @@ pub enum Selector {
     Kind(u8),
     /// Those with at least this timestamp.
     Since(i64),
+    Tags(Query),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -198,6 +206,7 @@ impl Model {
         for log in &logs {
             reads::check(log, &mut verdict.findings);
             versions::check(log, &mut verdict.findings);
+            tags::check(log, &mut verdict.findings);
             followers::check_offsets(log, &mut verdict.findings);
             followers::check_handler(log, &mut verdict.findings);
             verdict.pairs.add_log(log);
@@ -281,6 +290,7 @@ impl Read {
                 Selector::Ids(ids) => ids.contains(&record.id),
                 Selector::Kind(kind) => record.kind == *kind,
                 Selector::Since(timestamp_ms) => record.timestamp_ms >= *timestamp_ms,
+                Selector::Tags(query) => query.matches(record),
             }
     }
 

@@ -56,11 +56,19 @@ pub(super) fn check(log: &Log<'_>, findings: &mut Findings) {
     }
 }
 
+/// The first record that this read must have, with its offset.
+pub(super) fn first_required(log: &Log<'_>, read: &Read) -> Option<(Number, Option<u64>)> {
+    let mut due = log.entries.iter().filter(|(number, entry)| is_due(log, read, **number, entry));
+    due.find(|(number, entry)| Fate::of(log, **number, entry).objection(log, read, entry).is_some())
+        .map(|(number, entry)| (*number, entry.offset))
+}
+
 /// Whether the read claims to have this record, unless it was removed.
 fn is_due(log: &Log<'_>, read: &Read, number: Number, entry: &Entry) -> bool {
     let is_covered = entry.offset.is_some_and(|offset| read.covered.contains(&offset));
+    let is_after_start = entry.offset.unwrap_or(0) >= read.covered.start;
     entry.is_certain
-        && (is_covered || read.is_complete && entry.span.ended < read.span.began)
+        && (is_covered || read.is_complete && is_after_start && entry.span.ended < read.span.began)
         && read.selects(&log.model.records[number])
 }
 

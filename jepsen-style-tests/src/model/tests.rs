@@ -72,6 +72,31 @@ impl History {
         self.model.reads.last_mut().unwrap()
     }
 
+    /// Appends a record of key 0 with these tags.
+    fn tagged(&mut self, tags: &[&str], outcome: Outcome) -> Number {
+        let number = self.write(0, &[], outcome);
+        self.model.records[number].tags = tags.iter().map(ToString::to_string).collect();
+        self.end -= u64::from(outcome == Outcome::Refused);
+        number
+    }
+
+    /// Appends unless a record from this offset on has the tags `a` and `b`.
+    fn append_if(&mut self, from_offset: u64, token: Option<Token>, outcome: Outcome) -> Number {
+        let (append, query) = (self.model.appends.len(), both_tags());
+        self.model.conditions.push(Condition { append, query, from_offset, token, conflict: None });
+        self.tagged(&["a", "b"], outcome)
+    }
+
+    /// Answers the last condition.
+    fn conflict(&mut self, offset: Option<u64>) {
+        let at = self.span().ended;
+        self.model.conditions.last_mut().unwrap().conflict = Some(Conflict { at, offset });
+    }
+
+    fn token(&mut self, is_speculative: bool) -> Token {
+        Token { span: self.span(), is_speculative }
+    }
+
     fn erase(&mut self, key: u32) {
         let span = self.span();
         self.model.erasures.push(Erasure { topic: 0, key, span });
@@ -96,6 +121,10 @@ impl History {
     fn assert_right(&self) {
         assert_eq!(self.model.check().findings.0, BTreeMap::new());
     }
+}
+
+fn both_tags() -> Query {
+    Query(vec![Item { tags: ["a", "b"].map(String::from).into(), ..Item::default() }])
 }
 
 #[test]
@@ -357,4 +386,79 @@ fn two_features_meet_only_on_one_record() {
     let lacks_erasure = |codec| text.lines().any(|it| it.contains(codec) && it.contains("Erasure"));
     assert!(text.starts_with("1 of "), "{text}");
     assert!(lacks_erasure("Gzip never") && !lacks_erasure("Zstd never"), "{text}");
+}
+
+#[test]
+fn a_race_on_tags_has_one_winner_unless_its_record_is_erased() {
+    let mut history = History::with(&[]);
+    history.tagged(&["a"], Outcome::Acknowledged);
+    history.append_if(0, None, Outcome::Acknowledged);
+    history.erase(0);
+    history.append_if(0, None, Outcome::Acknowledged);
+    history.append_if(3, None, Outcome::Acknowledged);
+    let unknown = history.append_if(3, None, Outcome::Unknown);
+    history.assert_right();
+    history.read(F::Fetch, &[2, 3, unknown]);
+    assert_eq!(history.kinds(), ["race-won-twice"]);
+}
+
+#[test]
+fn a_conflict_needs_a_matching_record_from_its_offset_on() {
+    let kinds = |from_offset, blamed| {
+        let mut history = History::with(&[]);
+        history.tagged(&["a", "b", "c"], Outcome::Acknowledged);
+        history.tagged(&["a"], Outcome::Acknowledged);
+        history.tagged(&["a", "b"], Outcome::Unknown);
+        history.append_if(from_offset, None, Outcome::Refused);
+        history.conflict(Some(blamed));
+        history.kinds()
+    };
+    assert_eq!([kinds(0, 0), kinds(1, 2)], [[""; 0]; 2]);
+    assert_eq!([kinds(1, 0), kinds(0, 1)], [["false-conflict"]; 2]);
+}
+
+#[test]
+fn a_token_conflicts_in_another_life_and_in_its_own_only_if_it_is_speculative() {
+    let kinds = |is_speculative, is_replaced, outcome| {
+        let mut history = History::with(&[]);
+        let token = history.token(is_speculative);
+        if is_replaced {
+            history.begin_life(&[], None);
+        }
+        history.append_if(0, Some(token), outcome);
+        if outcome == Outcome::Refused {
+            history.conflict(None);
+        }
+        history.kinds()
+    };
+    assert!(kinds(true, false, Outcome::Refused).is_empty());
+    assert!(kinds(false, true, Outcome::Refused).is_empty());
+    assert!(kinds(false, false, Outcome::Acknowledged).is_empty());
+    assert_eq!(kinds(false, false, Outcome::Refused), ["false-conflict"]);
+    assert_eq!(kinds(false, true, Outcome::Acknowledged), ["old-token-accepted"]);
+}
+
+#[test]
+fn the_repeat_of_a_stored_append_has_no_conflict_on_tags() {
+    let mut history = History::with(&[]);
+    history.append_if(0, None, Outcome::Acknowledged);
+    history.conflict(Some(0));
+    assert_eq!(history.kinds(), ["retry-conflicts"]);
+}
+
+#[test]
+fn a_page_of_tags_has_the_matches_in_its_range_and_the_last_one_reaches_the_end() {
+    let kinds = |numbers: &[Number], covered, is_complete| {
+        let mut history = History::with(&[]);
+        for tags in [["a", "b"], ["a", "c"], ["a", "b"], ["a", "b"]] {
+            history.tagged(&tags, Outcome::Acknowledged);
+        }
+        let page = history.read(F::TagQuery, numbers);
+        (page.selector, page.covered) = (Selector::Tags(both_tags()), covered);
+        page.is_complete = is_complete;
+        history.kinds()
+    };
+    assert_eq!([kinds(&[2, 3], 1..4, true), kinds(&[2], 1..3, false)], [[""; 0]; 2]);
+    assert_eq!([kinds(&[2], 1..4, false), kinds(&[2], 1..3, true)], [["record-missing"]; 2]);
+    assert_eq!(kinds(&[1, 2, 3], 1..4, true), ["record-not-asked-for"]);
 }

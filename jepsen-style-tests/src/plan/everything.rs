@@ -33,6 +33,9 @@ pub struct EverythingPlan {
     pub letters_hold_keys: bool,
     /// A rule's offsets expire by themselves, in over a minute. Otherwise they are deleted.
     pub waits_for_expiry: bool,
+    /// There is a third topic, with tags. Recorded plans that lack it keep their runs.
+    #[serde(default)]
+    pub has_tags: bool,
 }
 
 impl EverythingPlan {
@@ -51,6 +54,7 @@ impl Plan {
             without,
             letters_hold_keys: rng.bool(),
             waits_for_expiry: rng.u8(..8) == 0,
+            has_tags: true,
         };
         let count = self.faults.len();
         let kept = [2, 4, 8, count][rng.usize(..4)];

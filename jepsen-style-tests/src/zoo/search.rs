@@ -132,6 +132,9 @@ impl BugSearch {
             }
             Exposure::Events(faults) => self.run_seeds(faults, Workload::Events, &mut verdict)?,
             Exposure::Access(faults) => self.run_seeds(faults, Workload::Access, &mut verdict)?,
+            Exposure::Everything(faults) => {
+                self.run_seeds(faults, Workload::Everything, &mut verdict)?
+            }
             Exposure::Cuts => {
                 run_check(CUTS, &["--rocks-cuts", "0", "--workloads", "4"], &mut verdict)?
             }
@@ -271,6 +274,7 @@ fn table(verdicts: &[Verdict]) -> String {
             Exposure::Aggregates(faults) => format!("{faults}; aggregates"),
             Exposure::Events(faults) => format!("{faults}; events"),
             Exposure::Access(faults) => format!("{faults}; users"),
+            Exposure::Everything(faults) => format!("{faults}; everything"),
             Exposure::Load => "a crash under 1,000 partitions".to_owned(),
             Exposure::Cuts => "every write and sync of one node".to_owned(),
         };

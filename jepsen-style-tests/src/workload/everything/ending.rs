@@ -11,7 +11,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::followers::FIRST_RULE_GROUP;
-use super::{KEYS, PARTITIONS, Session, TOPICS};
+use super::{KEYS, PARTITIONS, Session, TAGGED, TOPICS};
 use crate::kafka::Isolation;
 use crate::model::Feature;
 use crate::workload::backup::owned;
@@ -27,7 +27,7 @@ const END_OFFSET_DELAY_MAX: Duration = Duration::from_millis(120);
 
 impl Session {
     pub(super) async fn finish(mut self) {
-        for topic in 0..TOPICS.len() {
+        for topic in (0..TOPICS.len()).chain(self.shared.plan.has_tags.then_some(TAGGED)) {
             let mut own = self.fork();
             let settle = async move || own.settle(topic).map(Ok).await;
             if !require(&self, "topic-not-replaced", DONE_WITHIN * 2, settle).await {
@@ -108,6 +108,12 @@ async fn ask_until_answered(session: &mut Session) {
     let failures = Vec::from_iter(answers.await.into_iter().flatten());
     if !failures.is_empty() {
         session.shared.report("read-path-fails", failures.join("; "));
+    }
+    if session.shared.plan.has_tags {
+        session.settle(TAGGED).await;
+        let mut own = session.fork();
+        require(session, "read-path-fails", DONE_WITHIN, async || own.ask_tagged().await).await;
+        session.settle(TAGGED).await;
     }
 }
 

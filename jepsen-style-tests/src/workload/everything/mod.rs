@@ -1,10 +1,11 @@
-//! Clients that use all features at once on the same two topics. They only act and take notes;
-//! `model` judges.
+//! Clients that use all features at once on the same two topics, and tags on a third. They only act
+//! and take notes; `model` judges.
 //!
 //! - `records`: a record's bytes. `write`: all kinds of writers. `read`: all read paths.
 //! - `ordered`: a reader of both topics in one order.
 //! - `topics`: settings, deletions and restores. `steps`: what the operator does.
 //! - `followers`: a handler, rules, and a Kafka program that copies records.
+//! - `tags`: the writers, the reader and the operator of the third topic.
 //! - `ending`: the edges that need a quiet cluster, and the last look at everything.
 
 mod ending;
@@ -13,6 +14,7 @@ mod ordered;
 mod read;
 mod records;
 mod steps;
+mod tags;
 mod topics;
 mod write;
 
@@ -40,6 +42,9 @@ use crate::violation::Violation;
 
 const TOPICS: [&str; 2] = ["all-0", "all-1"];
 const PARTITIONS: u32 = 2;
+/// The topic with `tags=indexed`. It has one partition, no index of keys, and no followers.
+const TAGGED: usize = TOPICS.len();
+const NAMES: [&str; 3] = [TOPICS[0], TOPICS[1], "tagged"];
 /// Of each topic.
 const KEYS: u32 = 8;
 
@@ -51,7 +56,7 @@ pub struct EverythingWorkload {
     clock: Cell<Tick>,
     /// All topics have been created.
     is_ready: Cell<bool>,
-    topics: [RefCell<TopicState>; 2],
+    topics: [RefCell<TopicState>; NAMES.len()],
     /// The producer ids of Kafka's transactions. Any other marker is that of an atomic append.
     kafka_producers: RefCell<BTreeSet<u64>>,
     heads: RefCell<Vec<Head>>,
@@ -102,9 +107,17 @@ impl EverythingWorkload {
             ("runner", |it| it.run_rules().boxed_local()),
             ("ordered-reader", |it| it.read_in_order_often().boxed_local()),
         ];
+        let of_tags: [(&str, Work); 5] = [
+            ("racer-1", |it| it.race_often("racer-1").boxed_local()),
+            ("racer-2", |it| it.race_often("racer-2").boxed_local()),
+            ("racer-3", |it| it.race_often("racer-3").boxed_local()),
+            ("tag-reader", |it| it.query_often().boxed_local()),
+            ("tag-steps", |it| it.operate_tagged().boxed_local()),
+        ];
+        let of_tags = of_tags.into_iter().filter(|_| self.plan.has_tags);
         let operate: Work = |it| it.operate().boxed_local();
         let mut tasks = vec![self.clone().work(new_worker("steps"), operate, false).boxed_local()];
-        for (name, work) in killable {
+        for (name, work) in killable.into_iter().chain(of_tags) {
             let (own, worker) = (self.clone(), new_worker(name));
             let controls = worker.controls.clone();
             let lives = move |life| own.clone().work(worker.incarnation(life), work, true);
@@ -123,6 +136,7 @@ impl EverythingWorkload {
     pub fn check(&self, faults: &mut FaultCounts, met: &mut Pairs) -> Vec<Violation> {
         let model = self.model.borrow();
         let restores = model.lives.iter().filter(|life| life.restore.is_some());
+        let conflicts = model.conditions.iter().filter(|it| it.conflict.is_some());
         for (what, count) in [
             ("model: records written", model.records.len()),
             ("model: reads", model.reads.len()),
@@ -130,6 +144,8 @@ impl EverythingWorkload {
             ("model: restores", restores.count()),
             ("model: erasures", model.erasures.len()),
             ("model: trims", model.trims.len()),
+            ("model: conditions on tags", model.conditions.len()),
+            ("model: conflicts on tags", conflicts.count()),
             ("model: seeks", model.seeks.len()),
             ("model: expiries", model.expiries.len()),
             ("model: calls of the handler", model.handler_calls.len()),

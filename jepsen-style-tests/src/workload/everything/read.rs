@@ -16,12 +16,12 @@ use quipu_proof::Proof;
 use tokio::time::timeout;
 
 use super::records::number_of;
-use super::{KEYS, PARTITIONS, Session, TOPICS, partition_of};
+use super::{KEYS, NAMES, PARTITIONS, Session, TOPICS, partition_of};
 use crate::kafka::{Isolation, KafkaError, ResponseError, fetch_page};
 use crate::model::{Feature, Number, Read, Seen, Selector};
 
 /// The operator waits no longer for a path that a fault or an open transaction holds up.
-const ANSWERS_WITHIN: Duration = Duration::from_millis(1_500);
+pub(super) const ANSWERS_WITHIN: Duration = Duration::from_millis(1_500);
 /// The topic of the aggregates' snapshots.
 pub(super) const SNAPSHOTS: &str = "snapshots";
 /// The ids of one search.
@@ -32,7 +32,7 @@ type Place = (usize, u32);
 
 /// An aggregate that keeps the numbers and offsets of its events.
 #[derive(Clone, Default)]
-struct History(Vec<(Number, u64)>);
+pub(super) struct History(pub Vec<(Number, u64)>);
 
 impl Session {
     pub(super) async fn read_often(mut self) {
@@ -92,7 +92,7 @@ impl Session {
     }
 
     async fn scan(&mut self, path: Feature, place: Place) -> anyhow::Result<()> {
-        let (topic, partition, kind) = (TOPICS[place.0], place.1, self.worker.rng.u8(..3));
+        let (topic, partition, kind) = (NAMES[place.0], place.1, self.worker.rng.u8(..3));
         let is_linearizable = path != Feature::CommittedFetch;
         let level = if is_linearizable { ReadLevel::Linearizable } else { ReadLevel::Committed };
         let options = FetchOptions {
@@ -146,7 +146,7 @@ impl Session {
         let mut read =
             Read { selector: Selector::Ids(ids), ..self.begin_read(Feature::Find, place) };
         let (node, max_wait) = (self.draw_node(place), Duration::from_millis(200));
-        let of = TopicPartition::new(TOPICS[place.0], place.1);
+        let of = TopicPartition::new(NAMES[place.0], place.1);
         loop {
             let offset = read.covered.end;
             let options = FindOptions { offset, node, max_wait, ..FindOptions::default() };
@@ -170,7 +170,7 @@ impl Session {
         let time_ms = of_record.unwrap_or(0) + rng.i64(0..=1);
         let read = self.begin_read(Feature::TimeSearch, place);
         let position = Position::EventTime(time_ms);
-        let found = self.client.list_offsets(TOPICS[place.0], place.1, position).await?;
+        let found = self.client.list_offsets(NAMES[place.0], place.1, position).await?;
         let (covered, log_start) = (0..found.offset, Some(found.log_start_offset));
         self.end_read(Read { selector: Selector::Since(time_ms), covered, log_start, ..read });
         Ok(())
@@ -180,7 +180,7 @@ impl Session {
         for key in (0..KEYS).filter(|key| partition_of(*key) == place.1) {
             let selector = Selector::Key(key);
             let mut read = Read { selector, is_complete: true, ..self.begin_read(path, place) };
-            let (topic, key) = (TOPICS[place.0], key.to_string());
+            let (topic, key) = (NAMES[place.0], key.to_string());
             if matches!(path, Feature::Aggregate | Feature::Snapshot) {
                 let mut repository = Repository::new(&self.client, topic, History::default());
                 if path == Feature::Snapshot {
@@ -250,7 +250,7 @@ impl Session {
         let read = self.begin_read(Feature::KeyList, place);
         let (mut keys, mut cursor) = (Vec::new(), None);
         loop {
-            let page = self.client.list_keys(TOPICS[place.0], place.1, cursor, 0).await?;
+            let page = self.client.list_keys(NAMES[place.0], place.1, cursor, 0).await?;
             keys.extend(page.keys);
             cursor = page.next;
             if cursor.is_none() {
@@ -267,7 +267,7 @@ impl Session {
 
     /// Checks a head against an earlier one of its life, and then asks for one record's proof.
     async fn prove(&mut self, place: Place) -> anyhow::Result<()> {
-        let (topic, partition) = (TOPICS[place.0].to_owned(), place.1);
+        let (topic, partition) = (NAMES[place.0].to_owned(), place.1);
         let id = self.shared.topics[place.0].borrow().id.clone();
         let heads = self.shared.heads.borrow().clone();
         let heads = heads.iter().filter(|it| it.partition == partition && it.topic_id == id);
@@ -313,7 +313,7 @@ impl Session {
             Feature::KafkaCommitted => Isolation::ReadCommitted,
             _ => Isolation::ReadUncommitted,
         };
-        let (mut brokers, partition) = (self.brokers(TOPICS[place.0]), place.1.cast_signed());
+        let (mut brokers, partition) = (self.brokers(NAMES[place.0]), place.1.cast_signed());
         let (mut offset, bytes_max) = (0, self.worker.rng.i32(4_000..200_000));
         loop {
             let mut read = Read { is_linearizable: false, ..self.begin_read(path, place) };
@@ -351,21 +351,21 @@ impl Session {
     }
 
     /// A replica, or `None` for the leader.
-    fn draw_node(&mut self, (topic, partition): Place) -> Option<u64> {
+    pub(super) fn draw_node(&mut self, (topic, partition): Place) -> Option<u64> {
         let state = self.shared.topics[topic].borrow();
         let node = self.worker.rng.choice(state.replicas.get(partition as usize)?).copied();
         node.filter(|_| self.worker.rng.bool())
     }
 
-    fn identify_all(&self, records: Vec<ConsumedRecord>) -> Vec<Seen> {
+    pub(super) fn identify_all(&self, records: Vec<ConsumedRecord>) -> Vec<Seen> {
         records.into_iter().filter_map(|it| self.shared.identify_consumed(it)).collect()
     }
 
-    fn begin_read(&self, path: Feature, place: Place) -> Read {
+    pub(super) fn begin_read(&self, path: Feature, place: Place) -> Read {
         Read::new(path, place, self.shared.tick())
     }
 
-    fn end_read(&self, mut read: Read) {
+    pub(super) fn end_read(&self, mut read: Read) {
         read.span.ended = self.shared.tick();
         self.shared.model.borrow_mut().reads.push(read);
     }

@@ -15,7 +15,7 @@ const SECRET: &str = "secret-";
 impl EverythingWorkload {
     pub(super) fn encode(&self, number: Number) -> quipu_batch::Record {
         let model = self.model.borrow();
-        let Record { key, id, kind, timestamp_ms, expected_version, features, .. } =
+        let Record { key, id, kind, timestamp_ms, expected_version, features, tags, .. } =
             &model.records[number];
         let mut headers = vec![
             Header::new("ce_specversion", "1.0"),
@@ -25,6 +25,10 @@ impl EverythingWorkload {
             Header::new("content-type", "application/json"),
             Header::new(NUMBER_HEADER, number.to_string()),
         ];
+        // Tags come in one header, or in one for each.
+        let tags = Vec::from_iter(tags.iter().map(String::as_str));
+        let lists = tags.chunks([1, usize::MAX][number % 2]);
+        headers.extend(lists.map(|list| Header::new("ce_tags", list.join(","))));
         let expected = expected_version.filter(|_| features.contains(&Feature::VersionHeader));
         headers.extend(expected.map(|it| Header::new(VERSION_HEADER, it.to_string())));
         // Only a batch that gets smaller is compressed.

@@ -9,7 +9,9 @@ use tokio::time::timeout;
 
 use super::followers::{FIRST_RULE_GROUP, HANDLER_GROUP, OTHER_TOPICS};
 use super::read::SNAPSHOTS;
-use super::{KEYS, PARTITIONS, Session, TOPICS};
+use super::tags::tag_of;
+use super::topics::partition_count;
+use super::{KEYS, NAMES, PARTITIONS, Session, TAGGED, TOPICS};
 use crate::model::{Erasure, Feature, Span, Trim};
 use crate::workload::backup::{back_up, owned};
 
@@ -86,7 +88,11 @@ impl Session {
             (Span::since(self.shared.tick()), self.shared.model.borrow().erasures.len());
         self.shared.model.borrow_mut().erasures.push(Erasure { topic, key, span });
         let now = self.worker.rng.bool();
-        if self.client.admin().erase(TOPICS[topic], key.to_string(), now).await.is_ok() {
+        let erased = match topic == TAGGED && !self.one_in(4) {
+            true => self.client.admin().erase_tag(NAMES[topic], &tag_of(key), now).await,
+            false => self.client.admin().erase(NAMES[topic], key.to_string(), now).await,
+        };
+        if erased.is_ok() {
             self.shared.model.borrow_mut().erasures[index].span.ended = self.shared.tick();
         }
     }
@@ -115,9 +121,9 @@ async fn prepare(session: &mut Session) {
 }
 
 /// Trims all records, all but the last, or some.
-async fn trim(session: &mut Session, topic: usize) {
-    let partition = session.worker.rng.u32(..PARTITIONS);
-    let Ok(ends) = session.client.list_offsets(TOPICS[topic], partition, Position::Latest).await
+pub(super) async fn trim(session: &mut Session, topic: usize) {
+    let partition = session.worker.rng.u32(..partition_count(topic));
+    let Ok(ends) = session.client.list_offsets(NAMES[topic], partition, Position::Latest).await
     else {
         return;
     };
@@ -130,14 +136,14 @@ async fn trim(session: &mut Session, topic: usize) {
     let (span, index) =
         (Span::since(session.shared.tick()), session.shared.model.borrow().trims.len());
     session.shared.model.borrow_mut().trims.push(Trim { topic, partition, before, span });
-    if session.client.admin().trim_partition(TOPICS[topic], partition, Some(before)).await.is_ok() {
+    if session.client.admin().trim_partition(NAMES[topic], partition, Some(before)).await.is_ok() {
         session.shared.model.borrow_mut().trims[index].span.ended = session.shared.tick();
     }
 }
 
 /// Restores the topic under its own name. That loses what was written since the backup, but
 /// not what was erased since.
-async fn restore(session: &mut Session, topic: usize) {
+pub(super) async fn restore(session: &mut Session, topic: usize) {
     let complete = session.shared.tick();
     let Ok(backed_up) = back_up(&session.client).await else { return };
     if session.shared.plan.has(Feature::Erasure) && session.one_in(3) {
@@ -155,7 +161,7 @@ async fn seek(session: &mut Session, topic: usize) {
         session.worker.pause(300).await;
         let (began, starts) = (
             session.shared.tick(),
-            (0..PARTITIONS).map(|it| GroupOffset::new(TOPICS[topic], it, 0)),
+            (0..PARTITIONS).map(|it| GroupOffset::new(NAMES[topic], it, 0)),
         );
         let moved = match deletes {
             true => groups.delete(HANDLER_GROUP).await,

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, VecDeque};
 use anyhow::bail;
 use quipu_client::{AdminError, Lineage, NewTopic, Outcome, RestoreRequest, Topic};
 
-use super::{EverythingWorkload, PARTITIONS, Session, TOPICS};
+use super::{EverythingWorkload, NAMES, PARTITIONS, Session, TAGGED};
 use crate::model::{Feature, Life, Restore, Span, Tick};
 use crate::workload::backup::{Ending, ask, owned};
 
@@ -113,6 +113,7 @@ impl Session {
     pub(super) async fn alter_any(&mut self, topic: usize) {
         let is_compacted = self.shared.has(topic, Feature::Compaction);
         let possible = SETTINGS.into_iter().filter(|(it, _)| self.may_set(*it, is_compacted));
+        let possible = possible.filter(|(it, _)| suits(*it, topic));
         let Some((feature, settings)) = self.worker.rng.choice(Vec::from_iter(possible)) else {
             return;
         };
@@ -167,7 +168,7 @@ impl Session {
     async fn send_change(&mut self, topic: usize, settings: Settings) {
         let settings = || settings.iter().copied().map(owned);
         self.shared.note(format!("topic {topic} gets {:?}", Vec::from_iter(settings())));
-        while let Err(error) = self.client.admin().alter_topic(TOPICS[topic], settings()).await {
+        while let Err(error) = self.client.admin().alter_topic(NAMES[topic], settings()).await {
             if matches!(error, AdminError::UnknownTopic { .. }) {
                 return;
             } else if error.outcome() == Outcome::Definite && !error.retriable() {
@@ -179,7 +180,7 @@ impl Session {
     }
 
     async fn try_to_settle(&mut self, topic: usize) -> anyhow::Result<()> {
-        let (admin, name, shared) = (self.client.admin(), TOPICS[topic], self.shared.clone());
+        let (admin, name, shared) = (self.client.admin(), NAMES[topic], self.shared.clone());
         let described = match admin.describe_with_lineage(name).await {
             Err(AdminError::UnknownTopic { .. }) => None,
             described => Some(described?),
@@ -208,7 +209,7 @@ impl Session {
     async fn create(&mut self, topic: usize) -> anyhow::Result<()> {
         let restore = self.shared.topics[topic].borrow().restore;
         if let Some((at_ms, _)) = restore {
-            let (at_ms, name) = (Some(at_ms), TOPICS[topic].to_owned());
+            let (at_ms, name) = (Some(at_ms), NAMES[topic].to_owned());
             let request = RestoreRequest { at_ms, topic: name, ..RestoreRequest::default() };
             // The workload `backup` judges refusals.
             if let Ending::Refused(_) = ask(&self.client, &request).await? {
@@ -216,16 +217,27 @@ impl Session {
             }
             return Ok(());
         }
-        let mut new = NewTopic::new(TOPICS[topic], PARTITIONS);
+        let mut new = NewTopic::new(NAMES[topic], partition_count(topic));
+        new.configs.extend((topic == TAGGED).then(|| owned(("tags", "indexed"))));
         new.configs.extend([("checkpoint.bytes", "4096"), ("checkpoint.ms", "2000")].map(owned));
         for (feature, settings) in SETTINGS {
             let is_index = (Feature::Keys..=Feature::EventIndex).contains(&feature);
             let is_drawn = if is_index { !self.one_in(3) } else { self.one_in(4) };
-            if is_drawn && self.shared.plan.has(feature) {
+            if is_drawn && self.shared.plan.has(feature) && suits(feature, topic) {
                 new.configs.extend(settings.iter().copied().map(owned));
             }
         }
         self.client.admin().create_topic(new).await?;
         Ok(())
     }
+}
+
+pub(super) fn partition_count(topic: usize) -> u32 {
+    if topic == TAGGED { 1 } else { PARTITIONS }
+}
+
+/// An index of keys forbids the erasure of a tag. With unique ids, the model may not know which of
+/// several records with different tags was stored.
+fn suits(setting: Feature, topic: usize) -> bool {
+    topic != TAGGED || !matches!(setting, Feature::Keys | Feature::UniqueIds)
 }

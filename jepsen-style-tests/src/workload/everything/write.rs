@@ -11,7 +11,8 @@ use quipu_client::{
 };
 
 use super::records::batch;
-use super::{KEYS, Session, TOPICS, partition_of};
+use super::tags::draw_tags;
+use super::{KEYS, NAMES, Session, TAGGED, TOPICS, partition_of};
 use crate::kafka::{KafkaError, ResponseError, TransactionalProducer};
 use crate::model::{Append, Feature, NEVER, Number, Outcome, Record, Span};
 use crate::workload::backup::now_ms;
@@ -28,8 +29,8 @@ const CODECS: [(Option<Feature>, Compression); 5] = [
 /// An append that the model knows of.
 #[derive(Clone)]
 pub(super) struct Draft {
-    append: usize,
-    numbers: Range<Number>,
+    pub append: usize,
+    pub numbers: Range<Number>,
     records: Vec<Record>,
     codec: Compression,
 }
@@ -47,15 +48,26 @@ impl Session {
                 Feature::KafkaTransaction,
             ];
             let writer = writers[self.worker.rng.usize(..writers.len())];
-            let draft = self.draw(topic, writer).boxed_local().await;
-            match writer {
-                Feature::Append => drop(self.append(&draft).boxed_local().await),
-                Feature::Atomic => self.append_atomically(&draft).boxed_local().await,
-                Feature::KafkaProduce => self.produce(&draft).boxed_local().await,
-                _ => {
-                    let (id, known) = (format!("{name}-{topic}"), producers[topic].take());
-                    producers[topic] = self.transact(&draft, id, known).boxed_local().await;
-                }
+            self.write(name, topic, writer, &mut producers[topic]).await;
+        }
+    }
+
+    /// `producer` is the session of this writer's transactional id for the topic.
+    pub(super) async fn write(
+        &mut self,
+        name: &str,
+        topic: usize,
+        writer: Feature,
+        producer: &mut Option<TransactionalProducer>,
+    ) {
+        let draft = self.draw(topic, writer).boxed_local().await;
+        match writer {
+            Feature::Append => drop(self.append(&draft).boxed_local().await),
+            Feature::Atomic => self.append_atomically(&draft).boxed_local().await,
+            Feature::KafkaProduce => self.produce(&draft).boxed_local().await,
+            _ => {
+                let (id, known) = (format!("{name}-{topic}"), producer.take());
+                *producer = self.transact(&draft, id, known).boxed_local().await;
             }
         }
     }
@@ -83,7 +95,7 @@ impl Session {
 
     /// Begins a session of a transactional id, by either of Kafka's protocols.
     pub(super) async fn init(&mut self, topic: usize, id: String) -> Option<TransactionalProducer> {
-        let brokers = self.brokers(TOPICS[topic]);
+        let brokers = self.brokers(NAMES[topic]);
         let mut producer = TransactionalProducer::new(brokers, id, self.worker.rng.bool());
         producer.init().await.ok()?;
         Some(producer)
@@ -110,12 +122,19 @@ impl Session {
         Some(())
     }
 
-    async fn draw(&mut self, topic: usize, writer: Feature) -> Draft {
+    /// One random record of a plain append.
+    pub(super) fn draw_one(&mut self, topic: usize) -> Draft {
+        let mut record = self.draw_record(topic, &[]);
+        record.features.insert(Feature::Append);
+        self.begin(vec![record], Compression::None)
+    }
+
+    pub(super) async fn draw(&mut self, topic: usize, writer: Feature) -> Draft {
         let is_native = matches!(writer, Feature::Append | Feature::Atomic);
         let (codec_feature, codec) = CODECS[self.worker.rng.usize(..if is_native { 3 } else { 5 })];
         let mut records = Vec::<Record>::new();
         for _ in 0..self.worker.rng.u8(1..=4) {
-            let other_topic = writer == Feature::Atomic && self.one_in(3);
+            let other_topic = writer == Feature::Atomic && topic != TAGGED && self.one_in(3);
             let mut record =
                 self.draw_record(if other_topic { 1 - topic } else { topic }, &records);
             let is_one_batch = matches!(writer, Feature::Append | Feature::KafkaProduce);
@@ -161,9 +180,12 @@ impl Session {
             is_tombstone.then_some(Feature::Tombstone),
             repeated.map(|_| Feature::RepeatedId),
         ];
-        let (partition, features) = (partition_of(key), features.into_iter().flatten().collect());
-        let kind = rng.u8(..3);
-        Record { topic, partition, key, id, kind, timestamp_ms, features, ..Record::default() }
+        let (kind, features) = (rng.u8(..3), features.into_iter().flatten().collect());
+        let record = Record { topic, key, id, kind, timestamp_ms, features, ..Record::default() };
+        match topic {
+            TAGGED => Record { tags: draw_tags(key, rng), ..record },
+            _ => Record { partition: partition_of(key), ..record },
+        }
     }
 
     /// Expects the current versions of the keys that have one, and now and then a wrong one.
@@ -184,7 +206,7 @@ impl Session {
     async fn version(&self, topic: usize, key: u32) -> Option<u64> {
         self.shared.has(topic, Feature::Keys).then_some(())?;
         let options = ReadKeyOptions { after_version: u32::MAX.into(), ..Default::default() };
-        Some(self.client.read_key(TOPICS[topic], key.to_string(), options).await.ok()?.version)
+        Some(self.client.read_key(NAMES[topic], key.to_string(), options).await.ok()?.version)
     }
 
     fn begin(&self, mut records: Vec<Record>, codec: Compression) -> Draft {
@@ -214,7 +236,7 @@ impl Session {
         let records =
             Vec::from_iter(draft.numbers.clone().map(|it| self.shared.encode_natively(it)));
         let client = self.client.clone();
-        let send = || client.append(TOPICS[topic], partition, records.clone(), options.clone());
+        let send = || client.append(NAMES[topic], partition, records.clone(), options.clone());
         let appended = send().await;
         self.end(draft, outcome_of(&appended));
         let Ok(appended) = appended else { return false };
@@ -234,7 +256,7 @@ impl Session {
         for (number, record) in draft.numbers.clone().zip(&draft.records) {
             let AppendRecord { key, value, headers, timestamp_ms } =
                 self.shared.encode_natively(number);
-            let (topic, partition) = (TOPICS[record.topic].to_owned(), None);
+            let (topic, partition) = (NAMES[record.topic].to_owned(), None);
             append = append.record(ProduceRecord {
                 topic,
                 partition,
@@ -245,7 +267,7 @@ impl Session {
             });
         }
         for (topic, KeyVersion { key, version }) in draft.conditions() {
-            append = append.expect(TOPICS[topic], key, version);
+            append = append.expect(NAMES[topic], key, version);
         }
         let appended = self.client.append_atomic(append.clone()).await;
         self.end(draft, outcome_of(&appended));
@@ -263,7 +285,7 @@ impl Session {
         let identity = if self.one_in(3) { None } else { self.client.new_producer().await.ok() };
         let records = draft.numbers.clone().map(|it| self.shared.encode(it));
         let (batch, partition) = (batch(records, draft.codec, identity), partition.cast_signed());
-        let mut brokers = self.brokers(TOPICS[topic]);
+        let mut brokers = self.brokers(NAMES[topic]);
         match brokers.produce(partition, batch.clone()).await {
             Ok(base_offset) => {
                 self.end(draft, Outcome::Acknowledged);
@@ -309,7 +331,7 @@ impl Session {
     }
 
     /// Decides whether an acknowledged request comes again, and waits for that moment.
-    async fn resends(&mut self, draft: &Draft) -> bool {
+    pub(super) async fn resends(&mut self, draft: &Draft) -> bool {
         let resends = self.one_in(5);
         if resends {
             self.worker.pause(600).await;
@@ -318,13 +340,13 @@ impl Session {
         resends
     }
 
-    fn end(&self, draft: &Draft, outcome: Outcome) {
+    pub(super) fn end(&self, draft: &Draft, outcome: Outcome) {
         let append = &mut self.shared.model.borrow_mut().appends[draft.append];
         append.outcome = outcome;
         append.span.ended = if outcome == Outcome::Unknown { NEVER } else { self.shared.tick() };
     }
 
-    fn place(&self, numbers: Range<Number>, base_offset: Option<u64>) {
+    pub(super) fn place(&self, numbers: Range<Number>, base_offset: Option<u64>) {
         for (record, index) in self.shared.model.borrow_mut().records[numbers].iter_mut().zip(0..) {
             record.offset = base_offset.map(|base| base + index);
         }
@@ -342,7 +364,7 @@ impl Draft {
         })
     }
 
-    fn native_codec(&self) -> quipu_client::Compression {
+    pub(super) fn native_codec(&self) -> quipu_client::Compression {
         match self.codec {
             Compression::Lz4 => quipu_client::Compression::Lz4,
             Compression::Zstd => quipu_client::Compression::Zstd,
@@ -357,7 +379,7 @@ pub(super) fn is_refusal(error: &KafkaError) -> bool {
     matches!(error, KafkaError::Refused(InvalidRecord | InvalidRequest | PolicyViolation))
 }
 
-fn outcome_of<T>(result: &Result<T, AppendError>) -> Outcome {
+pub(super) fn outcome_of<T>(result: &Result<T, AppendError>) -> Outcome {
     match result.as_ref().map_err(AppendError::outcome) {
         Ok(_) => Outcome::Acknowledged,
         Err(quipu_client::Outcome::Definite) => Outcome::Refused,
