@@ -15,7 +15,7 @@ use crate::calls::{CallPolicy, Target};
 use crate::client::Client;
 use crate::command_stream::appended;
 use crate::connections::{Channel, Connection};
-use crate::error::{AppendError, Code, ErrorCode, Outcome, ReadError};
+use crate::error::{AppendError, ErrorCode, Outcome, ReadError};
 use crate::events::records_of;
 use crate::key::LoadToken;
 use crate::read::out_of_range_or;
@@ -153,7 +153,7 @@ impl AppendError {
     /// Whether the condition of [`Client::append_if`] has failed. Nothing was appended.
     #[must_use]
     pub fn is_tag_conflict(&self) -> bool {
-        matches!(self, Self::Call(error) if error.code == Code::Server(ErrorCode::EndOffsetConflict))
+        matches!(self, Self::Call(error) if error.is(ErrorCode::EndOffsetConflict))
     }
 }
 

@@ -99,7 +99,7 @@ pub fn rules_hash(level: FeatureLevel, mapping: &Mapping, registry: Option<&str>
     xxh3_64(format!("{}\n{registry}", paths.join("\n")).as_bytes()).max(1)
 }
 
-/// Like [`rules_hash`], for a topic with tags. `links` is that hash if it also has `events=indexed`.
+/// Like [`rules_hash`], for a topic with tags. `links` is that hash, with `events=indexed`.
 #[must_use]
 pub fn tag_rules_hash(links: Option<u64>, mapping: &Mapping, registry: Option<&str>) -> u64 {
     let path = mapping.path(Attribute::Type).map(Path::to_string).unwrap_or_default();

@@ -2,13 +2,14 @@
 //!
 //! An event before the append is in one of three places, and none is missed:
 //!
-//! - In an earlier term: the leader applies those first, and proposes only in the term of its check.
+//! - In an earlier term: the leader applies those first, and proposes only in its check's term.
 //! - Applied in this term: the query finds it.
 //! - In flight: its latch makes the check wait until it is applied or refused.
 
 use std::pin::pin;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use node_core::cause::Cause;
 use node_core::partition::AppendBatch;
 use node_core::zoo::{self, Bug};
@@ -77,7 +78,7 @@ impl Partition {
         };
         let has_producer =
             || BatchHeader::parse(&append.bytes).is_ok_and(|it| it.producer().is_some());
-        match Box::pin(self.check_condition(*condition, terms, deadline)).await? {
+        match self.check_condition(*condition, terms, deadline).await? {
             Checked::Holds { latch, term } => {
                 Ok(Turn { latch: Some(latch), checked_in: Some(term), conflict: None })
             }
@@ -90,7 +91,16 @@ impl Partition {
         }
     }
 
-    async fn check_condition(
+    fn check_condition(
+        &self,
+        condition: TagCondition,
+        batch: Option<Arc<BatchTerms>>,
+        deadline: Instant,
+    ) -> BoxFuture<'_, Result<Checked, AppendError>> {
+        Box::pin(self.check_until_latched(condition, batch, deadline))
+    }
+
+    async fn check_until_latched(
         &self,
         condition: TagCondition,
         batch: Option<Arc<BatchTerms>>,

@@ -5,7 +5,7 @@
 //!
 //! - An append with a condition waits until those whose events may match it are released. The log
 //!   then has every event that could precede it and match.
-//! - Any append waits until those whose conditions it may match are queued, so that it follows them.
+//! - Any append waits until those whose conditions it may match are queued, and follows them.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

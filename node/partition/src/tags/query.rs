@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use quipu_batch::{BatchError, BatchHeader, Records};
 use quipu_event::TagQuery;
 use tokio::time::{Instant, timeout_at};
@@ -74,9 +75,17 @@ enum Stop {
     Failed(ReadError),
 }
 
-impl Events<'_> {
+impl<'a> Events<'a> {
     /// Reads one page. It is linearizable unless its token names a term.
-    pub async fn query_tags(
+    pub fn query_tags(
+        self,
+        read: TagRead,
+        memory: &'a mut Reservation,
+    ) -> BoxFuture<'a, Result<TagPage, ReadError>> {
+        Box::pin(self.read_page(read, memory))
+    }
+
+    async fn read_page(
         self,
         read: TagRead,
         memory: &mut Reservation,

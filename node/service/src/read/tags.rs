@@ -58,7 +58,7 @@ pub async fn query_tags(
             wait_until: now + wait.min(limits::FETCH_WAIT_MAX),
             deadline,
         };
-        let page = source.partition.events().query_tags(read, memory).boxed().await;
+        let page = source.partition.events().query_tags(read, memory).await;
         let page = page.map_err(|failure| source.map_error(&failure))?;
         source.authorize_and_count(ctx, Level::Linearizable, page.picking.bytes)?;
         Ok(page)
