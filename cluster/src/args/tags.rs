@@ -8,7 +8,7 @@ use crate::output::template::Template;
 
 /// Read the events that have some tags and types
 ///
-/// At the end it says how far it has looked, which `quipu append --unless` takes as --from-offset.
+/// At the end it says how far it has looked, as the flags for `quipu append --unless`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct QueryArgs {
     /// Name of the topic, which needs tags=indexed
@@ -51,6 +51,10 @@ pub(crate) struct AppendTagArgs {
     /// With --unless: only the events from this offset on count [default: 0]
     #[arg(long, value_name = "OFFSET", requires = "unless")]
     pub(crate) from_offset: Option<u64>,
+    /// With --unless: as `quipu query` has printed it. The append then also fails if the topic was
+    /// created again or restored since
+    #[arg(long, value_name = "TOKEN", requires = "unless")]
+    pub(crate) query_token: Option<String>,
 }
 
 /// One item of a query, or a whole query in JSON.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use anyhow::ensure;
 use quipu_client::TagOptions;
 use quipu_command::args::GlobalArgs;
 use quipu_command::output::note;
@@ -24,9 +25,15 @@ pub(super) async fn run(global: &GlobalArgs, args: QueryArgs) -> anyhow::Result<
         ..TagOptions::default()
     };
     let (mut left, mut looked_up_to) = (args.count.unwrap_or(u64::MAX), 0);
-    let log_start = loop {
+    let mut first_token = None;
+    let (log_start, token) = loop {
         options.limit = left.try_into().unwrap_or(0);
         let mut page = client.query_tags(&args.topic, &query, options.clone()).await?;
+        ensure!(
+            *first_token.get_or_insert_with(|| page.token.clone()) == page.token,
+            "topic {} was created again or restored during the query; begin again",
+            args.topic
+        );
         if args.decode {
             printer.decode(&client, &mut page.records).await?;
         }
@@ -35,7 +42,7 @@ pub(super) async fn run(global: &GlobalArgs, args: QueryArgs) -> anyhow::Result<
         left = left.saturating_sub(page.records.len().try_into()?);
         looked_up_to = looked_up_to.max(page.next_offset);
         if left == 0 || !(page.more || args.follow) {
-            break page.log_start_offset;
+            break (page.log_start_offset, page.token);
         }
         match args.backward {
             true => options.before_offset = Some(page.start_offset),
@@ -45,6 +52,6 @@ pub(super) async fn run(global: &GlobalArgs, args: QueryArgs) -> anyhow::Result<
     if log_start > args.from_offset {
         note(&format!("the events before offset {log_start} are deleted"));
     }
-    note(&format!("a condition on this query takes --from-offset {looked_up_to}"));
+    note(&format!("its condition takes --from-offset {looked_up_to} --query-token {token}"));
     Ok(())
 }

@@ -39,6 +39,7 @@ fn what_would_make_a_condition_or_an_erasure_wrong_is_refused() {
         ("append two --unless a", "give it the setting tags=indexed"),
         ("query two a", "give it the setting tags=indexed"),
         ("append one --unless a --from-offset 9", "beyond the end 0"),
+        ("append one --unless a --query-token 7-0", "was created again"),
         ("erase one --tag a --yes", "erase the keys"),
     ] {
         let refusal = local.fail(&words(command), "1");

@@ -225,7 +225,7 @@ impl<'a> Event<'a> {
             }
         }
         let own = BTreeSet::from_iter(record.headers.iter().map(|header| header.name.clone()));
-        added.retain(|header| !own.contains(&header.name));
+        added.retain(|header| header.name == names::TAGS || !own.contains(&header.name));
         record.headers.extend(added);
         self.add_mapped_headers(&mut record);
         Record { timestamp_ms: self.time_ms(), ..record }
@@ -265,7 +265,7 @@ impl<'a> Event<'a> {
     }
 
     /// Returns an attribute of an event in structured mode.
-    fn member(&self, name: &str) -> Option<Cow<'_, [u8]>> {
+    pub(crate) fn member(&self, name: &str) -> Option<Cow<'_, [u8]>> {
         let Content::Structured(event) = self.content() else { return None };
         event.attribute(name).map(bytes_of)
     }

@@ -103,13 +103,12 @@ pub(crate) fn scalar(json: &str) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Visits a [`scalar`], or those in an array. `json` must be valid.
-pub(crate) fn for_each_scalar<'a>(json: &'a str, mut visit: impl FnMut(Cow<'a, str>)) {
-    scalar(json).into_iter().for_each(&mut visit);
-    Scanner { text: json, at: 0 }.items(b'[', b']', |scanner| {
-        scalar(scanner.value()?).into_iter().for_each(&mut visit);
-        Some(())
-    });
+/// Visits the elements of an array, or any other value itself. `json` must be valid.
+pub(crate) fn for_each_element<'a>(json: &'a str, mut visit: impl FnMut(&'a str)) {
+    if !json.starts_with('[') {
+        return visit(json);
+    }
+    Scanner { text: json, at: 0 }.items(b'[', b']', |scanner| scanner.value().map(&mut visit));
 }
 
 /// Checks that only white space follows the value that `scan` skips.

@@ -84,7 +84,7 @@ impl<'a> Structured<'a> {
         if name == "tags" && json.starts_with('[') {
             // CloudEvents has no lists, but producers write one all the same.
             let mut tags = Vec::new();
-            json::for_each_scalar(json, |tag| tags.push(tag));
+            json::for_each_element(json, |tag| tags.extend(json::scalar(tag)));
             return Some(tags.join(",").into());
         }
         json::scalar(json)

@@ -31,9 +31,17 @@ pub struct TagItem {
     pub tags: Vec<String>,
 }
 
-/// The setting `event.tags.paths`, such as `order:.id,product:.items`.
+/// The setting `event.tags.paths`, such as `order:.id,product:.lines[].sku`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TagPaths(Vec<(String, Path)>);
+pub struct TagPaths(Vec<TagPath>);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct TagPath {
+    name: String,
+    path: Path,
+    /// The path within each element of the array that `path` leads to.
+    within: Option<Path>,
+}
 
 /// A text can't be a tag, or a list of paths.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -66,22 +74,27 @@ pub fn split_tags(list: &str) -> impl Iterator<Item = &str> {
 }
 
 impl Event<'_> {
-    /// Returns the tags of all its headers `ce_tags`, or else of the attribute `tags` in structured
-    /// mode. They depend on no setting, so an erasure finds them in any copy of the record.
+    /// Returns the tags of all its headers `ce_tags`, and of the attribute `tags` in structured
+    /// mode. They depend on no setting, so an erasure finds them in any copy of the record. Each
+    /// comes once, unless there are more than [`TAGS_MAX`].
     pub fn tags(&self) -> Vec<Cow<'_, str>> {
-        let headers =
-            self.record.headers.clone().filter(|(name, _)| *name == names::TAGS.as_bytes());
-        let mut lists = headers.filter_map(|(_, list)| list.map(Cow::Borrowed)).peekable();
-        let member = lists.peek().is_none().then(|| self.header(names::TAGS)).flatten();
+        let headers = self.record.headers.clone();
+        let headers = headers.filter(|(name, _)| *name == names::TAGS.as_bytes());
+        let lists = headers.filter_map(|(_, list)| list.map(Cow::Borrowed));
         let mut tags = Vec::new();
-        for list in lists.chain(member) {
+        let mut add = |tag| {
+            if tags.len() > TAGS_MAX || !tags.contains(&tag) {
+                tags.push(tag);
+            }
+        };
+        for list in lists.chain(self.member("tags")) {
             if let Cow::Borrowed(bytes) = list
                 && let Ok(text) = str::from_utf8(bytes)
             {
-                tags.extend(split_tags(text).map(Cow::Borrowed));
+                split_tags(text).map(Cow::Borrowed).for_each(&mut add);
             } else {
                 let text = String::from_utf8_lossy(&list);
-                tags.extend(split_tags(&text).map(|tag| Cow::Owned(tag.to_owned())));
+                split_tags(&text).map(|tag| Cow::Owned(tag.to_owned())).for_each(&mut add);
             }
         }
         tags
@@ -138,9 +151,14 @@ impl TagPaths {
     #[must_use]
     pub fn tags_of(&self, event: &Event<'_>) -> Vec<String> {
         let mut tags = Vec::new();
-        for (name, path) in &self.0 {
+        for TagPath { name, path, within } in &self.0 {
             let Some(found) = event.json_by(path) else { continue };
-            json::for_each_scalar(found, |value| {
+            json::for_each_element(found, |element| {
+                let value = match within {
+                    Some(within) => within.scalar(element.as_bytes()),
+                    None => json::scalar(element),
+                };
+                let Some(value) = value else { return };
                 let tag = format!("{name}:{value}");
                 if tags.len() <= TAGS_MAX && !tags.contains(&tag) {
                     tags.push(tag);
@@ -157,7 +175,9 @@ impl FromStr for TagPaths {
     fn from_str(text: &str) -> Result<TagPaths, TagError> {
         let parse = |item: &str| {
             let (name, path) = item.split_once(":.").filter(|(name, _)| check_tag(name).is_ok())?;
-            Some((name.to_owned(), format!(".{path}").parse().ok()?))
+            let (path, within) = path.split_once("[]").unwrap_or((path, ""));
+            let within = (!within.is_empty()).then(|| within.parse()).transpose().ok()?;
+            Some(TagPath { name: name.to_owned(), path: format!(".{path}").parse().ok()?, within })
         };
         let paths = split_tags(text).map(|it| parse(it).ok_or_else(|| TagError::Path(it.into())));
         paths.collect::<Result<_, _>>().map(TagPaths)
@@ -181,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_come_from_every_header_or_else_from_the_envelope() {
+    fn tags_come_from_every_header_and_from_the_envelope() {
         let tags = |headers, value| with_event(headers, value, |event| event.tags().join("|"));
         assert_eq!(tags(&[("ce_tags", "a:1, b c,,"), ("ce_tags", "d")], ""), "a:1|b c|d");
         assert_eq!(tags(&[], r#"{"tags": "a"}"#), "", "plain data has no attributes");
@@ -189,7 +209,7 @@ mod tests {
         let (text, array) = (format!(r#"{envelope}"a,b"}}"#), format!(r#"{envelope}["a", "b"]}}"#));
         assert_eq!(tags(&[], &text), "a|b");
         assert_eq!(tags(&[], &array), "a|b");
-        assert_eq!(tags(&[("ce_tags", "c")], &text), "c");
+        assert_eq!(tags(&[("ce_tags", "c,a,c")], &text), "c|a|b");
     }
 
     #[test]
@@ -207,13 +227,13 @@ mod tests {
 
     #[test]
     fn a_path_gives_a_tag_for_each_scalar() {
-        let paths: TagPaths = "order:.id, product:.items,no:.thing".parse().unwrap();
+        let paths: TagPaths = "order:.id, product:.items,no:.thing,b:.items[].b".parse().unwrap();
         let tags = |value| with_event(&[], value, |event| paths.tags_of(event));
         let order = r#"{"id": 7, "items": ["a", null, {"b": 1}, "a", true]}"#;
-        assert_eq!(tags(order), ["order:7", "product:a", "product:true"]);
+        assert_eq!(tags(order), ["order:7", "product:a", "product:true", "b:1"]);
         let many = format!(r#"{{"items": {:?}}}"#, Vec::from_iter(0..1_000));
         assert_eq!(tags(&many).len(), TAGS_MAX + 1);
-        for text in [".id", "order:id", ":.id", "order:."] {
+        for text in [".id", "order:id", ":.id", "order:.", "a:.b[]c", "a:.b[].c[]"] {
             assert!(text.parse::<TagPaths>().is_err(), "{text}");
         }
     }

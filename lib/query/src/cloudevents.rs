@@ -151,6 +151,9 @@ pub fn line_of_record(headers: &[Header], value: Option<&[u8]>) -> Result<String
         }
     }
     attributes.retain(|(name, _)| *name != "datacontenttype" || data_form != "json");
+    let lists = attributes.iter().filter(|(name, _)| *name == "tags");
+    let tags = Vec::from_iter(lists.map(|(_, list)| *list)).join(",");
+    attributes.iter_mut().filter(|(name, _)| *name == "tags").for_each(|it| it.1 = &tags);
     // The JavaScript SDK writes `datacontenttype` as two headers. Of repeated ones the last counts.
     let mut seen = BTreeSet::new();
     attributes.reverse();
@@ -385,6 +388,15 @@ fn check_required(fields: &JsonFields<'_>) -> Result<(), EventError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_tags_of_a_list_and_of_further_headers_are_one_attribute() {
+        let line = r#"{"specversion":"1.0","id":"1","source":"s","type":"t","tags":["a","b"]}"#;
+        let mut record = record_of_line(line.as_bytes()).unwrap();
+        record.headers.push(Header::new("ce_tags", "c"));
+        assert!(line_of_record(&record.headers, None).unwrap().contains(r#""tags":"a,b,c""#));
+        assert!(record_of_line(line.replace(r#""a""#, r#""a,""#).as_bytes()).is_err());
+    }
 
     fn round_trip(line: &str) -> String {
         let record = record_of_line(line.as_bytes()).unwrap();

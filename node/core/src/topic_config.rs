@@ -498,9 +498,10 @@ mod tests {
                     cleanup.policy, events, ids, ids.window.ms, partitioner, \
                     message.timestamp.type, message.timestamp.before.max.ms, \
                     message.timestamp.after.max.ms, ids.scope, latency.p99, proofs, \
-                    expected.version.header, copies.of, accept, event.id.path, \
-                    event.source.path, event.type.path, event.subject.path, event.time.path, \
-                    event.correlation.path, event.cause.path, and Kafka's topic settings";
+                    expected.version.header, copies.of, accept, tags, event.tags.paths, \
+                    event.id.path, event.source.path, event.type.path, event.subject.path, \
+                    event.time.path, event.correlation.path, event.cause.path, and Kafka's topic \
+                    settings";
         assert_eq!(error, text);
     }
 

@@ -11,6 +11,7 @@ use node_core::ids::TopicName;
 use node_core::metadata::{MetadataState, TopicRecord};
 use parking_lot::Mutex;
 use quipu_client::{Client, ClientConfig, Clock, ConnectOptions, Connector, LocalNode, Secret};
+use quipu_event::Attribute;
 use quipu_proto::v1::command_stream_request::Call;
 use quipu_proto::v1::command_stream_response::Result as Answer;
 use tokio::sync::{OnceCell, Semaphore, mpsc};
@@ -225,6 +226,12 @@ impl Topic {
 
     pub fn partition_count(&self) -> u32 {
         self.record().partitions.len().try_into().expect("a topic has few partitions")
+    }
+
+    /// Whether it finds tags or types in plain data.
+    pub fn has_tag_paths(&self) -> bool {
+        let config = &self.record().config;
+        !config.tag_paths().is_empty() || config.event_mapping().path(Attribute::Type).is_some()
     }
 
     pub(crate) fn has_order(&self) -> bool {

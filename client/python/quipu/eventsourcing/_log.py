@@ -87,6 +87,7 @@ class Follower:
     def __init__(self, log: Log, query: Query, after: int | None) -> None:
         self._log, self._query, self._after = log, query, max(after or 0, 0)
         self._events: deque[Event] = deque()
+        self._token: str | None = None
 
     def next(self, is_stopped: Callable[[], bool]) -> Event:
         while not is_stopped():
@@ -109,6 +110,9 @@ class Follower:
             warn_of_outage(error)
             sleep(OUTAGE_PAUSE_SECONDS)
         else:
+            self._token = self._token or matches.token
+            if matches.token != self._token:
+                raise OperationalError(f"topic {self._log.topic} was created again or restored")
             self._events.extend(matches.events)
             self._after = matches.next_offset
 

@@ -62,7 +62,8 @@ pub(super) async fn append_if(
     } else {
         let query = ItemsArg::query(&args.tagging.unless);
         let from_offset = args.tagging.from_offset.unwrap_or(0);
-        let tags = TagCondition { query, from_offset, token: None };
+        let token = args.tagging.query_token.clone().map(Into::into);
+        let tags = TagCondition { query, from_offset, token };
         Box::pin(client.append_if(&args.topic, records, &tags, condition)).await?
     };
     let elapsed = started.elapsed();

@@ -36,7 +36,7 @@ impl TopicConfig {
             (EditKind::Set, TAGS, _) => Err(invalid(format!("{INDEXED} or {NONE}")))?,
             _ if text.len() <= PATHS_BYTES_MAX && text.parse::<TagPaths>().is_ok() => Some(text),
             _ => Err(invalid(format!(
-                "a list such as order:.id,product:.items, of at most {PATHS_BYTES_MAX} bytes"
+                "a list such as order:.id,sku:.lines[].sku, of at most {PATHS_BYTES_MAX} bytes"
             )))?,
         };
         self.overrides.set(name, value.map(str::to_owned));
@@ -45,7 +45,8 @@ impl TopicConfig {
 
     pub(super) fn check_tags(&self) -> Result<(), ConfigError> {
         if self.overrides.get(PATHS).is_some() && !self.has_tags() {
-            return Err(ConfigError::Conflict { reason: "event.tags.paths needs tags=indexed" });
+            let reason = "event.tags.paths needs tags=indexed; set both, or unset both";
+            return Err(ConfigError::Conflict { reason });
         }
         Ok(())
     }

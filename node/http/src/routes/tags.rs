@@ -71,7 +71,7 @@ pub(super) struct TagPage {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TagAppend {
-    /// CloudEvents, or plain data.
+    /// CloudEvents. With `event.tags.paths` or `event.type.path`, also plain data.
     #[schema(value_type = Vec<Value>)]
     events: Box<RawValue>,
     condition: Option<Condition>,
@@ -149,7 +149,9 @@ pub(super) async fn append_if(
     )?;
     let request: TagAppend =
         serde_json::from_str(json).map_err(|error| Problem::invalid(format!("body: {error}")))?;
-    let (events, mut size) = (Events::Json(request.events.get()), AppendSize::default());
+    // Elsewhere plain data could match no condition, whatever members it has.
+    let form = if topic.has_tag_paths() { Events::Json } else { Events::Structured };
+    let (events, mut size) = (form(request.events.get()), AppendSize::default());
     events.count(&mut size, 0)?;
     if size.event_count == 0 || !request.events.get().starts_with('[') {
         return Err(Problem::invalid("events: is an array of at least one event"));

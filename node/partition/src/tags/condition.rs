@@ -43,6 +43,8 @@ pub enum TagConflict {
     Event { offset: u64 },
     #[error("the topic was created again or restored, or the read was served by an earlier leader")]
     Token,
+    #[error("the condition's events before offset {log_start} are deleted")]
+    Deleted { log_start: u64 },
 }
 
 /// What an append needs to be queued in the right order with conditions.
@@ -143,6 +145,11 @@ impl Partition {
             let query = &search.terms;
             let join = Join { query, range, is_backward: false, count_max: 1, untyped_max: 0 };
             let new = self.events().join(join, search.rules(), deadline).await?;
+            // AFTER the last lookup. From 0, the condition is about the events that exist.
+            let log_start = self.offsets().0;
+            if (1..log_start).contains(&from_offset) {
+                return Ok(Checked::Fails(TagConflict::Deleted { log_start }));
+            }
             if new.offsets.is_empty() && new.rest.is_empty() {
                 return Ok(Checked::Holds { latch, term: leader.term });
             }

@@ -193,6 +193,21 @@ fn a_retry_succeeds_although_its_own_event_matches() {
 }
 
 #[test]
+fn a_condition_whose_events_are_deleted_holds_only_from_the_beginning() {
+    with_seeds(1, async |_| {
+        let mut fixture = Fixture::start(with_tags(&TopicConfig::default())).await;
+        fixture.append(&[Batch::of(["b", "a", "b"].map(|tag| tagged("t", tag)))]).await;
+        fixture.trim(2).await;
+        let (partition, batch) = (&fixture.partition, Batch::of([tagged("t", "c")]));
+        let deleted = AppendError::TagConflict(TagConflict::Deleted { log_start: 2 });
+        for (from_offset, error) in [(1, Some(deleted)), (0, None), (2, None)] {
+            let unless = Some((TagQuery::tagged(["a"]), from_offset));
+            assert_eq!(send(partition, append_if(partition, &batch, unless)).await.err(), error);
+        }
+    });
+}
+
+#[test]
 fn a_speculative_read_counts_only_with_its_own_leader() {
     with_seeds(1, async |_| {
         let mut fixture = Fixture::start(with_tags(&TopicConfig::default())).await;

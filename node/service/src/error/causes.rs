@@ -7,7 +7,7 @@ use node_core::metadata::MetadataOutcome;
 use quipu_proto::v1::ErrorCode;
 
 use super::{ApiError, Detail};
-use node_partition::{AppendError, BatchReadError, ReadError};
+use node_partition::{AppendError, BatchReadError, ReadError, TagConflict};
 use node_raft::RaftGroupError;
 use node_replica::bootstrap::BootstrapError;
 use node_replica::levels::LevelError;
@@ -59,6 +59,10 @@ impl ApiError {
             | AppendError::RecordConflict { version, .. } => {
                 Self::version_conflict(what, &[], version)
             }
+            AppendError::TagConflict(TagConflict::Deleted { .. }) => Self::new(
+                ErrorCode::OffsetOutOfRange,
+                format!("{what}: {failure}; read again, and use that query's next_offset"),
+            ),
             AppendError::TagConflict(_) => Self::new(
                 ErrorCode::EndOffsetConflict,
                 format!("{what}: {failure}; read again, and decide again"),

@@ -16,7 +16,7 @@ use tonic_reflection::pb::{v1 as reflection, v1alpha as old_reflection};
 use crate::kit::grpc::{append, assert_rejected, batch, error_of, fetch, fresh_node};
 use crate::kit::{TOPIC, TestNode, free_port, init_cluster, node_config, try_start, until};
 
-const SERVICES: [&str; 10] = [
+const SERVICES: [&str; 11] = [
     "grpc.health.v1.Health",
     "quipu.v1.Access",
     "quipu.v1.Admin",
@@ -26,6 +26,7 @@ const SERVICES: [&str; 10] = [
     "quipu.v1.Keys",
     "quipu.v1.Log",
     "quipu.v1.Queries",
+    "quipu.v1.Tags",
     "quipu.v1.Transactions",
 ];
 
