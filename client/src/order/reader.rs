@@ -451,18 +451,10 @@ async fn fetch(
     bytes: usize,
 ) -> Result<Chunk, ReadError> {
     let max_bytes = bytes.try_into().unwrap_or(u32::MAX);
-    let mut options = FetchOptions {
-        level: ReadLevel::Committed,
-        max_bytes,
-        min_bytes: 1,
-        ..FetchOptions::default()
-    };
-    let mut fetched = client.fetch_at(at, offset, &options).await?;
-    if fetched.next_offset == offset {
-        // The node no longer leads, and lags.
-        options.level = ReadLevel::Linearizable;
-        fetched = client.fetch_at(at, offset, &options).await?;
-    }
+    // A deposed leader has the same records, but also those that were erased or compacted since.
+    let level = ReadLevel::Linearizable;
+    let options = FetchOptions { level, max_bytes, min_bytes: 1, ..FetchOptions::default() };
+    let fetched = client.fetch_at(at, offset, &options).await?;
     let ranges = ranges_of(fetched.records.iter().map(|record| record.offset));
     let mut spans = client.spans(at, ranges, Some(fetched.next_offset)).await?;
     let mut records = Vec::with_capacity(fetched.records.len());
