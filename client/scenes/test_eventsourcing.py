@@ -321,6 +321,20 @@ def test_a_read_from_a_deleted_position_is_not_taken_for_the_end(cluster):
     assert recorder.select_notifications(9, 10) == []
 
 
+def test_a_decision_and_a_subscription_notice_a_topic_that_was_created_again(cluster):
+    recorder, event = factory().dcb_recorder(), DCBEvent("t", b"", ["a"])
+    recorder.append([event])
+    stale, subscription = recorder.read().head, recorder.subscribe()
+    assert next(subscription).position == stale == 1
+    cluster.call("DELETE", f"topics/{recorder.topic}")
+    factory().dcb_recorder().append([event])
+    with pytest.raises(IntegrityError, match="created again"):
+        recorder.append([event], DCBAppendCondition(DCBQuery(), after=stale))
+    assert recorder.append([event], DCBAppendCondition(DCBQuery(), recorder.read().head)) == 2
+    with pytest.raises(OperationalError, match="created again"):
+        next(subscription)
+
+
 def test_another_thread_stops_a_subscription_that_waits():
     subscription = factory().application_recorder().subscribe()
     with ThreadPoolExecutor() as threads, subscription:

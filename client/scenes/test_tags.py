@@ -13,6 +13,7 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import count
+from subprocess import PIPE, Popen
 
 import pytest
 import quipu
@@ -20,7 +21,7 @@ import quipu.aio
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from quipu import Condition, EventTypes, NewEvent, QueryItem
 
-from cluster import ROOT, until
+from cluster import BIN, ROOT, until
 from test_clients import losing_answers
 
 EXAMPLE = ROOT / "client/python/examples/course_booking.py"
@@ -279,6 +280,45 @@ def test_a_condition_fails_in_a_topic_that_was_created_again(cluster, client, to
         with pytest.raises(quipu.TagConflictError):
             client.append_unless(topic, NewEvent("t"), condition)
         client.append(topic, NewEvent("t", tags=["a"]))
+
+
+def test_the_command_line_stops_following_a_topic_that_was_created_again(cluster, client, topic):
+    client.append(topic, NewEvent("t", "old", tags=["a"]))
+    command = [BIN / "quipu", "query", topic, "a", "--follow"]
+    options = {"cwd": cluster.folder, "env": cluster.env, "stdout": PIPE, "stderr": PIPE}
+    with Popen(command, text=True, **options) as follower:
+        try:
+            assert "old" in follower.stdout.readline()
+            cluster.call("DELETE", f"topics/{topic}")
+            cluster.topic(1, topic, keys="", tags="indexed")
+            client.append(topic, [NewEvent("t", "new", tags=["a"])] * 3)
+            printed, error = follower.communicate(timeout=60)
+        finally:
+            follower.kill()
+    assert (follower.returncode, printed) == (1, "")
+    assert topic in error
+
+
+def test_an_object_that_is_no_cloudevent_is_not_stored_without_its_tags(cluster, client, topic):
+    body = {"events": [{"type": "t", "tags": ["a"]}], "condition": {"query": [{"tags": ["a"]}]}}
+    response = cluster.send("POST", f"topics/{topic}/tags/append", body)
+    assert refusal(response) == (400, "INVALID_ARGUMENT", "definite")
+    assert "specversion" in response.json()["detail"]
+    assert client.query(topic).next_offset == 0
+
+
+def test_a_query_names_the_open_transaction_that_it_waits_for(cluster, client, topic):
+    servers = {"bootstrap.servers": f"127.0.0.1:{cluster.nodes()[0]['kafka_port']}"}
+    producer = Producer(servers | {"transactional.id": f"{topic}-writer"})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    producer.produce(topic, b"1", headers={"ce_tags": "a"})
+    assert producer.flush(30) == 0
+    response = cluster.send("POST", f"topics/{topic}/tags/query", {"query": [{"tags": ["a"]}]})
+    assert (response.status, f"{topic}-writer" in response.json()["detail"]) == (504, True)
+    assert offsets(client.query(topic, B)) == []
+    producer.commit_transaction(30)
+    assert offsets(client.query(topic, A)) == [0]
 
 
 def test_a_lost_answer_makes_neither_a_conflict_nor_a_second_event(cluster, client, topic):

@@ -19,6 +19,12 @@ from .._types import Event, NewEvent
 from ._log import SOURCE, Follower, Log, bytes_of, escape, unescape
 
 
+class Head(int):
+    """The position of a read, which the library hands back as `after`, with its token."""
+
+    token: str | None = None
+
+
 class QuipuDCBRecorder(Log, DCBRecorder):
     def read(
         self, query: DCBQuery | None = None, *, after: int | None = None, limit: int | None = None
@@ -28,9 +34,9 @@ class QuipuDCBRecorder(Log, DCBRecorder):
             return ReadResponse([], None)
         matches = self._query(_items_of(query), after=after, limit=limit)
         events = [_sequenced(event) for event in matches.events]
-        if limit is None:
-            return ReadResponse(events, matches.next_offset or None)
-        return ReadResponse(events, events[-1].position if events else None)
+        head = Head(matches.next_offset if limit is None else events[-1].position if events else 0)
+        head.token = matches.token
+        return ReadResponse(events, head or None)
 
     def append(
         self, events: Sequence[DCBEvent], condition: DCBAppendCondition | None = None
@@ -43,8 +49,9 @@ class QuipuDCBRecorder(Log, DCBRecorder):
         ]
         if condition is None:
             return self._append(new, None)[-1]
-        query = _items_of(condition.fail_if_events_match)
-        return self._append(new, Condition(query, max(condition.after or 0, 0)))[-1]
+        query, after = _items_of(condition.fail_if_events_match), condition.after
+        token = after.token if isinstance(after, Head) else None
+        return self._append(new, Condition(query, max(after or 0, 0), token))[-1]
 
     def subscribe(
         self, query: DCBQuery | None = None, *, after: int | None = None
