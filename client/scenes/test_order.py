@@ -1,11 +1,13 @@
 """Reads in one order by plain HTTP and by projections, where they meet the other features."""
 
+import re
 import sqlite3
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 import quipu
+import urllib3
 from confluent_kafka import Producer
 
 from cluster import ROOT, Cluster, until
@@ -67,6 +69,17 @@ def test_a_node_never_drops_a_partition_that_a_cursor_has_read(cluster):
     cursor = page(cluster, [topic])["cursor"] + "_2.5"
     refused = cluster.send("GET", f"topics/{topic}/events", ordered="true", cursor=cursor)
     assert problem(refused) == (400, "INVALID_ARGUMENT")
+
+
+def test_a_read_in_one_order_fetches_only_from_confirmed_leaders(tmp_path):
+    with Cluster(tmp_path) as cluster:
+        topic = cluster.topic(2)
+        chain(cluster, [topic], range(9))
+        assert data(page(cluster, [topic])) == list(range(9))
+        urls = [f"http://127.0.0.1:{node['http_port']}/metrics" for node in cluster.nodes()]
+        metrics = "".join(urllib3.request("GET", url).data.decode() for url in urls)
+    levels = re.findall(r'quipu_fetch_requests_total\{level="(\w+)"\} [1-9]', metrics)
+    assert set(levels) == {"linearizable"}
 
 
 def test_a_complete_page_never_ends_within_an_atomic_append(cluster):
@@ -227,7 +240,7 @@ def test_below_its_feature_level_the_order_is_refused_and_not_pretended(tmp_path
         own.quipu("cluster", "down")
         del own.env["QUIPU_ACT_AS"]
         own.quipu("cluster", "up")
-        until(lambda: "11" in own.quipu("cluster", "features"))
+        until(lambda: "every node supports level" in own.quipu("cluster", "features"))
         own.quipu("upgrade", "finalize")
         chain(own, [topic], range(4, 8))
         numbers = data(page(own, [topic]))
