@@ -6,7 +6,8 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::{StreamExt as _, TryStreamExt as _};
 use quipu_client::{
-    AppendOptions, AppendRecord, Client, Header, NewTopic, TagCondition, TagOptions, TagQuery,
+    AppendOptions, AppendRecord, Client, FetchOptions, Header, NewTopic, TagCondition, TagOptions,
+    TagQuery,
 };
 use quipu_command::args::GlobalArgs;
 use quipu_command::latency::Latencies;
@@ -34,6 +35,7 @@ pub(super) async fn run(global: &GlobalArgs, args: &TagsBenchArgs) -> anyhow::Re
     let tag_count = ((args.events + args.commands / 2) / EVENTS_PER_TAG).max(1);
     let load = Load { client, topic: args.topic.clone(), tag_count };
     Box::pin(load.fill(args.events)).await?;
+    Box::pin(load.read_all(args.events)).await?;
     let mut runs = Vec::new();
     for round in 0..args.warmup_rounds + u64::from(args.target.repeat) {
         let before = Sample::take(&target).await?;
@@ -88,6 +90,18 @@ impl Load {
                 page => return Ok(page.map(drop)?),
             }
         }
+    }
+
+    /// Brings the log into the page cache, from which a node evicts what it has only written.
+    async fn read_all(&self, event_count: u64) -> anyhow::Result<()> {
+        let mut offset = 0;
+        while offset < event_count {
+            let fetched =
+                self.client.fetch(&self.topic, 0, offset, FetchOptions::default()).await?;
+            anyhow::ensure!(fetched.next_offset > offset, "the topic ends at offset {offset}");
+            offset = fetched.next_offset;
+        }
+        Ok(())
     }
 
     async fn send_commands(&self, args: &TagsBenchArgs, round: u64) -> anyhow::Result<Latencies> {

@@ -1,5 +1,5 @@
-//! Caches the small entries that reads by key have needed, and those of a leader's conditional
-//! appends, for all partitions of a node.
+//! Caches the small entries that reads by key or tag have needed, and those of a leader's
+//! conditional appends, for all partitions of a node.
 //!
 //! Without it, each record of a key costs two lookups in the store, and the read and checksums of a
 //! whole entry. Nothing is ever invalidated: an applied entry does not change, a group's id is not
@@ -16,13 +16,19 @@ use node_raft::LogCommandBytes;
 use node_runtime::limits;
 use parking_lot::Mutex;
 
+use crate::entry_starts::EntryStarts;
+
 /// The memory of an entry besides its payload: a fixed part, and its index for each record.
 const ENTRY_OVERHEAD_BYTES: u64 = 512;
 const RECORD_OVERHEAD_BYTES: u64 = 32;
+/// The number of refused entries that a full cache remembers, a prime.
+const REFUSED_SLOTS: u64 = 4_093;
 
 pub struct EntryCache {
     bytes_max: u64,
     entries: Mutex<Entries>,
+    /// For the entries that are not cached. It takes up to an eighth of `bytes_max` more.
+    pub(super) starts: EntryStarts,
 }
 
 /// An applied entry with its index record.
@@ -39,6 +45,8 @@ struct Entries {
     /// Each entry's key and size. The first one in is the first one evicted.
     queue: VecDeque<((GroupId, u64), u64)>,
     bytes: u64,
+    /// The last entry of each slot that was not admitted; `None` until the cache is full.
+    refused: Option<BTreeMap<u64, (GroupId, u64)>>,
 }
 
 impl IndexedEntry {
@@ -61,7 +69,7 @@ impl IndexedEntry {
 
 impl EntryCache {
     pub fn new(bytes_max: u64) -> Self {
-        Self { bytes_max, entries: Mutex::default() }
+        Self { bytes_max, entries: Mutex::default(), starts: EntryStarts::new(bytes_max / 8) }
     }
 
     /// The entry that contains `offset`.
@@ -69,6 +77,14 @@ impl EntryCache {
         let entries = self.entries.lock();
         let (_, entry) = entries.by_last_offset.range((group, offset)..(group, u64::MAX)).next()?;
         (entry.offsets.start <= offset).then(|| entry.clone())
+    }
+
+    /// Whether an entry that was read from the disk is worth a copy. A full cache takes it only at
+    /// its second read, so that reads all over a large topic don't evict the entries in use.
+    pub(super) fn admits(&self, group: GroupId, base_offset: u64) -> bool {
+        let slot = (u64::from(group.0) + base_offset) % REFUSED_SLOTS;
+        let (entry, mut entries) = ((group, base_offset), self.entries.lock());
+        entries.refused.as_mut().is_none_or(|refused| refused.insert(slot, entry) == Some(entry))
     }
 
     /// Adds a copy of an entry, unless it is large.
@@ -98,6 +114,21 @@ impl EntryCache {
         {
             entries.by_last_offset.remove(&oldest);
             entries.bytes -= bytes;
+            entries.refused.get_or_insert_default();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_cache_admits_an_entry_at_its_second_read() {
+        let (cache, group) = (EntryCache::new(1 << 20), GroupId(1_000));
+        assert!(cache.admits(group, 7));
+        cache.entries.lock().refused = Some(BTreeMap::new());
+        let reads = [7, 8, 7, 7 + REFUSED_SLOTS, 7].map(|offset| cache.admits(group, offset));
+        assert_eq!(reads, [false, false, true, false, false]);
     }
 }

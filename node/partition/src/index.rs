@@ -13,6 +13,7 @@ use node_core::partition::IndexRecord;
 use node_core::time_ranges::TimeRanges;
 use parking_lot::{Mutex, MutexGuard};
 
+use crate::entry_starts::{EntryStarts, Start};
 use node_runtime::env::WorkClass;
 use node_runtime::limits;
 use node_storage::{Engine, KeyRange, ScanLimit, Space, StorageError, keys, row};
@@ -168,6 +169,41 @@ impl OffsetIndex {
         Ok(self.read_run_from(offset, 1)?.into_iter().next())
     }
 
+    /// Like [`read_at`](Self::read_at), but faster if offsets nearby were read before.
+    pub(super) fn read_scattered(
+        &self,
+        offset: u64,
+        starts: &EntryStarts,
+    ) -> Result<Option<Arc<IndexRecord>>, IndexError> {
+        if self.is_recent(offset) {
+            return self.read_at(offset);
+        }
+        match starts.get(self.group, offset) {
+            Start::At(start) => {
+                let key = keys::index(self.group, start);
+                let row = self.engine.get(Space::State, &key)?;
+                let record = row.map(|row| self.decode(&key, row)).transpose()?;
+                if let Some(record) = record.filter(|record| offset < record.next_offset()) {
+                    return Ok(Some(Arc::new(record)));
+                }
+                starts.remove(self.group, offset);
+            }
+            Start::BeforePage => {}
+            Start::Unknown(page) => {
+                let key = |offset| keys::index(self.group, offset);
+                let range = KeyRange { start: key(page.start), end: key(page.end) };
+                let rows = self.engine.scan(Space::State, &range, ScanLimit::items(usize::MAX))?;
+                let found = rows.iter().filter_map(|(key, _)| keys::parse_state(key)?.number);
+                starts.insert(self.group, offset, &Vec::from_iter(found));
+                if let Some((key, row)) = rows.into_iter().rfind(|(it, _)| *it <= key(offset)) {
+                    let record = self.decode(&key, row)?;
+                    return Ok((offset < record.next_offset()).then(|| Arc::new(record)));
+                }
+            }
+        }
+        self.read_at(offset)
+    }
+
     /// The time ranges that searches by time have stored, if readable. May block on the disk.
     pub(super) fn read_time_ranges(&self) -> Option<TimeRanges> {
         TimeRanges::decode(row::get(&*self.engine, &keys::time_ranges(self.group)).ok()??).ok()
@@ -219,4 +255,53 @@ impl OffsetIndex {
 
 fn payload_bytes(record: &IndexRecord) -> usize {
     usize::try_from(record.payload_bytes).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use node_core::partition::{BackPointer, ChainHash, IndexedBatch};
+    use node_core::position::RaftPosition;
+    use node_core::time::EntryTime;
+    use node_storage::memory::MemoryEngine;
+    use node_storage::{Durability, WriteBatch};
+
+    use super::*;
+
+    fn record(base_offset: u64, records: u32) -> IndexRecord {
+        IndexRecord {
+            base_offset,
+            position: RaftPosition { term: 1, index: base_offset },
+            time: EntryTime(0),
+            timestamp_max: 0,
+            chain_hash: ChainHash([0; 16]),
+            payload_bytes: 1,
+            batches: vec![IndexedBatch { position_in_entry: 0, records, start: 0, bytes: 1 }],
+            back_pointer: BackPointer::default(),
+            left_out: Vec::new(),
+            order: None,
+        }
+    }
+
+    #[test]
+    fn a_scattered_read_finds_what_a_seek_finds_while_records_come_and_go() {
+        let (group, engine) = (GroupId(1_000), Arc::new(MemoryEngine::new()));
+        let (index, starts) = (OffsetIndex::new(group, engine.clone()), EntryStarts::new(1 << 20));
+        let mut bases = vec![0];
+        for count in [1, 3, 200, 52, 1, 700, 2, 90].repeat(2) {
+            let (base, mut rows) = (bases[bases.len() - 1], WriteBatch::new());
+            row::put(&mut rows, keys::index(group, base), &record(base, count).encode());
+            bases.push(base + u64::from(count));
+            if let [.., oldest, _, _, _, _, _, _] = bases[..] {
+                rows.delete(Space::State, keys::index(group, oldest));
+            }
+            engine.write(rows, Durability::Synced).unwrap();
+            for offset in 0..base + u64::from(count) + 2 {
+                let found = index.read_scattered(offset, &starts);
+                assert_eq!(found, index.read_at(offset), "{offset}");
+            }
+        }
+        let starts = EntryStarts::new(1 << 20);
+        index.read_scattered(2_000, &starts).unwrap();
+        assert_eq!(starts.get(group, 2_040), Start::At(2_008));
+    }
 }

@@ -3,7 +3,8 @@
 //! - `append`, `entry_builder`: combine queued appends into Raft entries.
 //! - `barrier`: read consistency levels; `fetch`: reads with long polling.
 //! - `location`: where an offset is. `read`, `index`: offset → entry → batches.
-//! - `read_key`, `list_keys`, `erased_version`, `back_pointers`, `entry_cache`: reads by key.
+//! - `read_key`, `list_keys`, `erased_version`, `back_pointers`: reads by key.
+//! - `entry_cache`, `entry_starts`: caches for the scattered reads by key and by tag.
 //! - `key_store`: the rows of keys and ids; `pages` sends them to a new replica; `backfill` adds
 //!   the keys of older records.
 //! - `select`: filtered reads; `events`: the index of event ids and links; `event_rules`: how
@@ -36,6 +37,7 @@ pub mod decode;
 mod describe;
 mod entry_builder;
 mod entry_cache;
+mod entry_starts;
 mod erased_version;
 mod event_rules;
 mod events;

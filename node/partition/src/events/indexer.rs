@@ -4,6 +4,8 @@
 //! of appends priority, and indexes small appends together. New postings stay in memory until there
 //! are many or the partition makes a checkpoint, so a restart has little to read again.
 
+use std::collections::BTreeMap;
+
 use node_core::event_index::{Catalog, RUN_OFFSETS_MAX, Run};
 use node_core::topic_config::TopicConfig;
 use tokio::time::{sleep, timeout};
@@ -11,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::chunk::Chunk;
 use super::merge::Merge;
 use super::pages::{IndexDamageError, RunWriter};
+use super::summary::Summary;
 use super::{EventIndex, State};
 use crate::Events;
 use crate::read::{BatchReadError, BatchReader};
@@ -27,6 +30,8 @@ struct Indexer<'a> {
     catalog: Catalog,
     rules: EventRules,
     merge: Option<Merge>,
+    /// The incomplete summaries, by the numbers of their runs.
+    summaries: BTreeMap<u64, Summary>,
     /// The number of the next run. All stored pages have lower numbers.
     number: u64,
 }
@@ -59,6 +64,7 @@ impl Events<'_> {
                 catalog,
                 rules,
                 merge: None,
+                summaries: BTreeMap::new(),
                 number: 0,
             };
             match Box::pin(indexer.run()).await {
@@ -96,7 +102,8 @@ impl Indexer<'_> {
             let is_wanted = has_index(&configs.borrow_and_update());
             self.trim(view.log_start).await?;
             let has_read = is_wanted && self.index_next_chunk(&view).await?;
-            if self.merge_next_pages(view.log_start).await? || has_read {
+            let has_merged = self.merge_next_pages(view.log_start).await?;
+            if self.summarize_next_pages().await? || has_merged || has_read {
                 let end = *self.index.end.borrow();
                 drop(
                     timeout(limits::EVENT_INDEX_PAUSE, demand.wait_for(|demand| demand.end > end))
@@ -120,7 +127,7 @@ impl Indexer<'_> {
     async fn begin(&mut self) -> Result<(), Interruption> {
         let group = self.index.store.group;
         let end = self.catalog.end;
-        let state = State { catalog: self.catalog.clone(), fresh: Vec::new(), end };
+        let state = State { catalog: self.catalog.clone(), end, ..State::default() };
         *self.index.state.write().await = state;
         self.index.end.send_replace(end);
         *self.index.blocked_by.lock() = None;
@@ -242,13 +249,37 @@ impl Indexer<'_> {
         Ok(true)
     }
 
+    /// Reads some pages of the newest run that lacks a summary. Returns `false` if there is none.
+    async fn summarize_next_pages(&mut self) -> Result<bool, Interruption> {
+        if !self.index.demand.borrow().summaries {
+            return Ok(false);
+        }
+        let state = self.index.state.read().await;
+        let lacking = |run: &&Run| !state.summaries.contains_key(&run.number);
+        let Some(run) = self.catalog.runs.iter().rfind(lacking) else { return Ok(false) };
+        drop(state);
+        let (store, number) = (self.index.store.clone(), run.number);
+        let mut summary = self.summaries.remove(&number).unwrap_or_else(|| Summary::new(run));
+        let step = move || summary.step(&store, number).map(|()| summary);
+        let permit = self.partition.admit(Work::Index, 0).await;
+        let summary = run_blocking(WorkClass::Index, step).await;
+        drop(permit);
+        match summary.map_err(Interruption::IndexDamageError)? {
+            summary if summary.is_complete() => {
+                self.index.state.write().await.summaries.insert(number, summary)
+            }
+            summary => self.summaries.insert(number, summary),
+        };
+        Ok(true)
+    }
+
     fn writer(&mut self) -> RunWriter {
         self.number += 1;
         RunWriter::new(self.index.store.group, self.number - 1)
     }
 
     /// Stores the catalog with `rows`, publishes it to searches, and deletes the runs in `gone`.
-    async fn store(&self, mut rows: WriteBatch, gone: &[Run]) -> Result<(), Interruption> {
+    async fn store(&mut self, mut rows: WriteBatch, gone: &[Run]) -> Result<(), Interruption> {
         let group = self.index.store.group;
         row::put(&mut rows, keys::event_catalog(group), &self.catalog.encode());
         self.write(rows).await?;
@@ -258,6 +289,10 @@ impl Indexer<'_> {
             self.index.end.send_replace(state.end);
         }
         state.catalog = self.catalog.clone();
+        for Run { number, .. } in gone {
+            state.summaries.remove(number);
+            self.summaries.remove(number);
+        }
         drop(state);
         let mut rows = WriteBatch::new();
         for Run { number, .. } in gone {

@@ -4,7 +4,8 @@
 //! parts can be rebuilt. `node_core::event_index` defines its structure: sorted runs of postings.
 //!
 //! - `indexer`: the task; `chunk`: its postings; `merge`: merges runs; `pages`: stores runs;
-//! - `find`: searches by ids and links; `postings`: lookups for queries by tags.
+//! - `find`: searches by ids and links; `postings`: lookups for queries by tags;
+//! - `summary`: what those lookups keep in memory of each run.
 //!
 //! Invariant: a run's pages are written BEFORE the catalog references it, and deleted only AFTER no
 //! search can still be using it.
@@ -15,7 +16,9 @@ mod indexer;
 mod merge;
 mod pages;
 mod postings;
+mod summary;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use node_core::event_index::{Catalog, Posting};
@@ -27,6 +30,7 @@ use tokio::time::Instant;
 
 pub use self::find::{FindQuery, Found};
 use self::pages::IndexStore;
+use self::summary::Summary;
 use node_storage::Engine;
 
 /// The state that the indexer shares with searches.
@@ -51,6 +55,8 @@ struct State {
     fresh: Vec<Posting>,
     /// Every event before this offset that is still in the log can be found.
     end: u64,
+    /// The complete summaries, by the numbers of their runs.
+    summaries: BTreeMap<u64, Summary>,
 }
 
 /// Requests from searches to the indexer.
@@ -60,6 +66,8 @@ struct Demand {
     end: u64,
     /// A page could not be read, or an event can be read now, so the index must be rebuilt.
     rebuild: bool,
+    /// A query by tags has read pages here, so the runs need summaries.
+    summaries: bool,
 }
 
 impl EventIndex {

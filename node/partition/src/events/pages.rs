@@ -46,6 +46,12 @@ impl IndexStore {
         Ok(row.map(Catalog::decode).transpose()?)
     }
 
+    /// Reads the page with this bound.
+    pub(super) fn page(&self, run: u64, bound: Posting) -> Result<BoundedPage, IndexDamageError> {
+        let row = row::get(&*self.engine, &keys::event_page(self.group, run, bound.0))?;
+        Ok(BoundedPage { page: Page::decode(row.ok_or(IndexDamageError::Page(run))?)?, bound })
+    }
+
     /// Reads up to `count` pages of a run as one, starting at the page whose range contains `from`.
     pub(super) fn pages(
         &self,

@@ -112,6 +112,9 @@ impl Events<'_> {
         };
         let mut run = || join.run(|term, offsets| postings.seek(term, &offsets));
         let reads_pages = needs_index && range.start < state.catalog.end;
+        if reads_pages && !index.demand.borrow().summaries {
+            index.demand.send_modify(|demand| demand.summaries = true);
+        }
         let found = if reads_pages { run_in_place(WorkClass::Client, run).await } else { run() };
         Ok(found
             .inspect_err(|lost| {
@@ -224,11 +227,16 @@ impl Postings<'_> {
         let Some((first, last)) = bounds(self.terms[term], &run.offsets, offsets) else {
             return Ok(None);
         };
+        let summary = self.state.summaries.get(&run.number);
+        if summary.is_some_and(|summary| !summary.may_have(first)) {
+            return Ok(None);
+        }
         let mut next = Some(if self.is_backward { last } else { first });
         while let Some(from) = next.filter(|from| (first..=last).contains(from)) {
-            let page = match self.pages[term].take() {
-                Some((number, page)) if number == run.number && page.covers(from) => page,
-                _ => self.store.pages(run.number, from, 1)?,
+            let page = match (self.pages[term].take(), summary) {
+                (Some((number, page)), _) if number == run.number && page.covers(from) => page,
+                (_, Some(summary)) => self.store.page(run.number, summary.bound_of(from))?,
+                (_, None) => self.store.pages(run.number, from, 1)?,
             };
             let found = self.first_of(&page.page.postings, (first, last));
             next = if self.is_backward { page.previous() } else { page.next() };

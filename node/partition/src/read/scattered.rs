@@ -134,7 +134,8 @@ impl Partition {
             (record.base_offset..record.next_offset()).contains(&offset)
         };
         let record = known.iter().find(contains).cloned();
-        let record = record.or_else(|| self.shared.index.read_at(offset).ok()?)?;
+        let stored = || self.shared.index.read_scattered(offset, &cache.starts).ok()?;
+        let record = record.or_else(stored)?;
         let reserved = memory.bytes();
         if !memory.try_add(usize::try_from(record.payload_bytes).ok()? + ENTRY_OVERHEAD_BYTES) {
             return None;
@@ -142,7 +143,10 @@ impl Partition {
         let command = self.reader.log.local_command(record.position.index);
         memory.resize(reserved);
         let command = command.filter(|command| command.term == record.position.term)?;
-        cache.insert(self.group(), &record, &command);
+        // The events of a key are read together and again, those of tags in ever new combinations.
+        if !self.has_tags() || cache.admits(self.group(), record.base_offset) {
+            cache.insert(self.group(), &record, &command);
+        }
         Some(Arc::new(IndexedEntry::new(record, command)))
     }
 }

@@ -52,6 +52,13 @@ pub const EVENT_POSTINGS_FRESH_MAX: usize = 65_536;
 /// Pages of each run that one merge step reads: more than indexing one chunk of the log adds.
 pub const EVENT_PAGES_MERGED_AT_ONCE: usize = 128;
 
+/// Pages that one step reads for the summary of a run: 2 MiB.
+pub const EVENT_PAGES_SUMMARIZED_AT_ONCE: usize = 512;
+
+/// The largest run whose summary has a filter, of a byte for each posting. A larger one has most
+/// tags anyway. Runs grow geometrically, so a replica's filters take a few times this size.
+pub const TAG_FILTERED_POSTINGS_MAX: usize = 1 << 21;
+
 /// Events in one page of a query by tags, and those that it looks up at once.
 pub const TAG_PAGE_EVENTS_MAX: usize = 10_000;
 pub const TAG_CANDIDATES_MAX: usize = 1_024;
