@@ -15,8 +15,12 @@ public record Condition(List<QueryItem> query, long fromOffset, String token) {
   }
 
   /** No matching event may exist at all. */
+  public static Condition of(List<QueryItem> query) {
+    return new Condition(query, 0, null);
+  }
+
   public static Condition of(QueryItem... query) {
-    return new Condition(List.of(query), 0, null);
+    return of(List.of(query));
   }
 
   ObjectNode toJson() {

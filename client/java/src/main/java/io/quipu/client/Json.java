@@ -88,6 +88,7 @@ final class Json {
         .addModule(new SimpleModule("quipu").setDeserializerModifier(new RequiredPrimitives()))
         .disable(DeserializationFeature.ACCEPT_FLOAT_AS_INT)
         .disable(DateTimeFeature.ADJUST_DATES_TO_CONTEXT_TIME_ZONE)
+        .enable(DateTimeFeature.WRITE_DATES_WITH_ZONE_ID)
         // Stored events must outlast a change of an enum's toString.
         .disable(EnumFeature.READ_ENUMS_USING_TO_STRING, EnumFeature.WRITE_ENUMS_USING_TO_STRING)
         .withConfigOverride(

@@ -8,6 +8,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.math.BigDecimal;
 import java.math.BigInteger;
 import java.time.Instant;
+import java.time.ZonedDateTime;
 import java.time.temporal.ChronoUnit;
 import java.util.List;
 import java.util.Map;
@@ -29,6 +30,16 @@ class EventTypesTest {
 
   @EventType("closed")
   record Shut() {}
+
+  @EventType("planned")
+  record Planned(ZonedDateTime at) {}
+
+  @Test
+  void timesKeepTheirZone() {
+    EventTypes types = EventTypes.of(Planned.class);
+    Planned event = new Planned(ZonedDateTime.parse("2027-01-01T10:00+01:00[Europe/Berlin]"));
+    assertEquals(event, types.decode(Json.parse(Json.bytes(types.encode(event)))).data());
+  }
 
   @Test
   void recordsComeBackAsTheyWere() {
