@@ -18,7 +18,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use quipu_batch::Header;
-use quipu_event::{event_format, is_json_type, rfc3339_ms};
+use quipu_event::{event_format, is_json_type, rfc3339_ms, split_tags};
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
@@ -166,11 +166,11 @@ pub fn line_of_record(headers: &[Header], value: Option<&[u8]>) -> Result<String
     if let Some(format) = content_type.and_then(event_format)
         && (!is_binary || holds_event(value, attribute("id"), attribute("source")))
     {
-        return line_of_structured(format, value);
+        return line_of_structured(format, value, &tags);
     }
     if !is_binary {
         // Version 1 of the Python SDK writes structured mode without its content type.
-        if let Ok(line) = line_of_structured("+json", value) {
+        if let Ok(line) = line_of_structured("+json", value, &tags) {
             return Ok(line);
         }
         return invalid(
@@ -206,8 +206,12 @@ fn holds_event(value: Option<&[u8]>, id: Option<&str>, source: Option<&str>) -> 
     text("id").as_deref() == id && text("source").as_deref() == source
 }
 
-/// Extracts the event from the value of a structured-mode record.
-fn line_of_structured(format: &str, value: Option<&[u8]>) -> Result<String, EventError> {
+/// Extracts the event from the value of a structured-mode record, with the `tags` of its headers.
+fn line_of_structured(
+    format: &str,
+    value: Option<&[u8]>,
+    tags: &str,
+) -> Result<String, EventError> {
     if format != "+json" {
         return invalid(format!(
             "the record's value is an event in the format `application/cloudevents{format}`; only \
@@ -215,9 +219,26 @@ fn line_of_structured(format: &str, value: Option<&[u8]>) -> Result<String, Even
         ));
     }
     let value = value.unwrap_or_default();
-    check_required(&JsonFields::read(value).map_err(EventError)?)?;
-    let line = String::from_utf8(one_line(value));
+    let fields = JsonFields::read(value).map_err(EventError)?;
+    check_required(&fields)?;
+    let line = if tags.is_empty() { one_line(value) } else { with_tags(&fields, tags)? };
+    let line = String::from_utf8(line);
     line.map_err(|_| EventError("the event in the record's value is not UTF-8".to_owned()))
+}
+
+/// Returns the event on one line, with each of its own and the further `tags` once.
+fn with_tags(fields: &JsonFields<'_>, tags: &str) -> Result<Vec<u8>, EventError> {
+    let own = fields.get("tags").filter(|raw| !is_null(raw)).map(|raw| attribute("tags", raw));
+    let (own, _) = own.transpose()?.unwrap_or_default();
+    let (own, mut seen) = (String::from_utf8_lossy(&own), BTreeSet::new());
+    let all = split_tags(&own).chain(split_tags(tags)).filter(|tag| seen.insert(*tag));
+    let mut line = String::from("{");
+    for (name, raw) in fields.0.iter().filter(|(name, _)| name != "tags") {
+        push_field(&mut line, name, raw.get());
+    }
+    push_field(&mut line, "tags", &json_string(&Vec::from_iter(all).join(",")));
+    line.push('}');
+    Ok(one_line(line.as_bytes()))
 }
 
 fn header_text(header: &Header) -> Result<(&str, &str), EventError> {
@@ -388,6 +409,18 @@ fn check_required(fields: &JsonFields<'_>) -> Result<(), EventError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_structured_event_gets_the_tags_of_its_headers() {
+        let event =
+            |tags| format!(r#"{{"specversion":"1.0","id":"1","source":"s","type":"t"{tags}}}"#);
+        let headers = [Header::new("ce_tags", "b,c")];
+        let line = |own| line_of_record(&headers, Some(event(own).as_bytes()));
+        assert_eq!(line(""), Ok(event(r#","tags":"b,c""#)));
+        for own in [r#","tags":"a, b""#, r#","tags":["a","b"]"#] {
+            assert_eq!(line(own), Ok(event(r#","tags":"a,b,c""#)));
+        }
+    }
 
     #[test]
     fn the_tags_of_a_list_and_of_further_headers_are_one_attribute() {
