@@ -307,6 +307,20 @@ def test_an_object_that_is_no_cloudevent_is_not_stored_without_its_tags(cluster,
     assert client.query(topic).next_offset == 0
 
 
+def test_a_topic_with_paths_refuses_an_envelope_that_lacks_its_version(cluster, client):
+    topic = cluster.topic(1, tags="indexed", **{"event.tags.paths": "post:.id"})
+    route = f"topics/{topic}/tags/append"
+    response = cluster.send("POST", route, {"events": [{"tags": ["a"], "data": {}}]})
+    assert refusal(response) == (400, "INVALID_ARGUMENT", "definite")
+    cluster.call("POST", route, {"events": [{"id": 1, "tags": ["data"]}]})
+    assert [it.tags for it in client.query(topic).events] == [["post:1"]]
+
+
+def test_a_query_waits_longer_than_a_call_may_take(cluster, topic):
+    page = cluster.call("POST", f"topics/{topic}/tags/query", {"wait_ms": 11_000})
+    assert (page["events"], page["next_offset"]) == ([], 0)
+
+
 def test_a_query_names_the_open_transaction_that_it_waits_for(cluster, client, topic):
     servers = {"bootstrap.servers": f"127.0.0.1:{cluster.nodes()[0]['kafka_port']}"}
     producer = Producer(servers | {"transactional.id": f"{topic}-writer"})

@@ -95,7 +95,8 @@ impl Client {
             speculative,
         };
         let target = node.map_or_else(|| Target::Leader(topic.to_owned(), 0), Target::Node);
-        let policy = CallPolicy { may_wait: wait, ..self.shared.call_policy(true) };
+        let usual = self.shared.call_policy(true);
+        let policy = CallPolicy { deadline: usual.deadline + wait, may_wait: wait, ..usual };
         let page = self.shared.call(&target, policy, |connection| connection.query_tags(request));
         let mut page = page.await.map_err(|error| out_of_range_or(error, from_offset))?;
         if backward {

@@ -102,6 +102,19 @@ impl<'a> Events<'a> {
         Ok(records)
     }
 
+    /// Refuses what looks like a CloudEvent with tags, but would be stored as data without them.
+    pub(crate) fn check_tags_are_kept(&self) -> Reply<()> {
+        self.for_each_value(|json| {
+            if has_member(json, "tags") && has_member(json, "data") && !has_spec_version(json) {
+                return Err(Problem::invalid(
+                    "events: an object with `tags` and `data` needs `specversion`, `id`, `source` \
+                     and `type`, or else it is plain data without these tags",
+                ));
+            }
+            Ok(())
+        })
+    }
+
     fn for_each_value(&self, mut visit: impl FnMut(&'a str) -> Reply<()>) -> Reply<()> {
         let (text, splits_arrays) = match *self {
             Events::Structured(text) | Events::Json(text) => (text, true),
@@ -137,12 +150,16 @@ fn plain_json(json: &str) -> Result<AppendRecord, String> {
 }
 
 fn has_spec_version(json: &str) -> bool {
+    has_member(json, "specversion")
+}
+
+fn has_member(json: &str, wanted: &str) -> bool {
     let mut is_found = false;
     let search = |name: &str, _| {
-        is_found = name == "specversion";
+        is_found = name == wanted;
         if is_found { Err(Problem::invalid("this only ends the search")) } else { Ok(()) }
     };
-    if json.contains("\"specversion\"") {
+    if json.contains(wanted) {
         drop(for_each_member(json, search));
     }
     is_found

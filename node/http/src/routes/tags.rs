@@ -156,6 +156,9 @@ pub(super) async fn append_if(
     if size.event_count == 0 || !request.events.get().starts_with('[') {
         return Err(Problem::invalid("events: is an array of at least one event"));
     }
+    if topic.has_tag_paths() {
+        events.check_tags_are_kept()?;
+    }
     let _memory = memory.reserve(&size)?;
     let append =
         Append {
