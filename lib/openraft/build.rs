@@ -1,6 +1,7 @@
 //! Copies the source of the published openraft, lets its queues start empty, lets a leader write
-//! without a lease, and makes the validation of its state optional. Raft's safety depends on none
-//! of these. As a build script, this applies to every build, also to `cargo install --git`.
+//! without a lease, removes a panic after a cancelled call, and makes the validation of its state
+//! optional. Raft's safety depends on none of these. As a build script, this applies to every
+//! build, also to `cargo install --git`.
 
 use std::env;
 use std::error::Error;
@@ -8,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each has a file, a text that is there once, and its replacement.
-const CHANGES: [(&str, &str, &str); 5] = [
+const CHANGES: [(&str, &str, &str); 6] = [
     (
         "core/raft_core.rs",
         "let mut lh = match self.ensure_writable_leader_handler()",
@@ -17,6 +18,11 @@ const CHANGES: [(&str, &str, &str); 5] = [
     ("engine/engine_impl.rs", "EngineOutput::new(4096)", "EngineOutput::new(0)"),
     ("engine/engine_output.rs", "pending_capacity = 1024", "pending_capacity = 0"),
     ("raft/mod.rs", "with_capacity(1024 * 8)", "with_capacity(0)"),
+    (
+        "raft/raft_inner.rs",
+        r#"unreachable!("RaftCore should have already quit")"#,
+        "Err(Fatal::Stopped)",
+    ),
     ("replication/inflight_append_queue.rs", "with_capacity(32)", "new()"),
 ];
 
