@@ -237,7 +237,9 @@ impl Source {
             }
             _ => None,
         };
-        ApiError::of_read(failure, &self.name.to_string(), leader)
+        let name = self.name.to_string();
+        ApiError::of_deleted(failure, &name, self.partition.view().log_start)
+            .unwrap_or_else(|| ApiError::of_read(failure, &name, leader))
     }
 }
 

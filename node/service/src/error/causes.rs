@@ -117,6 +117,13 @@ impl ApiError {
         }
     }
 
+    /// `None` unless a read has missed a record because a trim or retention has just deleted it.
+    pub fn of_deleted(failure: &ReadError, what: &str, log_start: u64) -> Option<Self> {
+        let ReadError::Fault(BatchReadError::Record { offset, .. }) = failure else { return None };
+        let message = format!("{what}: offset {offset} was deleted during the read; try again");
+        (*offset < log_start).then(|| Self::overloaded(message))
+    }
+
     /// Converts the error of a read.
     pub fn of_read(failure: &ReadError, what: &str, leader: Option<String>) -> Self {
         match failure {
@@ -332,5 +339,12 @@ mod tests {
         let range = ReadError::OutOfRange { offset: 9, log_start: 2, high_watermark: 5 };
         let range = ApiError::of_read(&range, "t/0", None);
         assert_eq!(range.detail, Detail::Range { log_start: 2, high_watermark: 5 });
+    }
+
+    #[test]
+    fn a_missing_record_is_damage_only_from_the_log_start_on() {
+        let missing = ReadError::Fault(BatchReadError::Record { offset: 7, reason: "none" });
+        let code = |log_start| ApiError::of_deleted(&missing, "t/0", log_start).map(|it| it.code);
+        assert_eq!([7, 8].map(code), [None, Some(ErrorCode::Overloaded)]);
     }
 }

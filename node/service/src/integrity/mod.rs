@@ -77,7 +77,10 @@ pub async fn prove(
     let query = ProofQuery { offset: request.offset, since_size: request.since_size, deadline };
     let proved = ancestors::prove(&partition, name.number, &record.lineage, query).await;
     let mut proof = proved.map_err(|error| match &error {
-        ProveError::Read(failure) => ApiError::of_read(failure, &name.to_string(), None),
+        ProveError::Read(failure) => {
+            ApiError::of_deleted(failure, &name.to_string(), partition.view().log_start)
+                .unwrap_or_else(|| ApiError::of_read(failure, &name.to_string(), None))
+        }
         ProveError::Behind { .. } => {
             let why = partition
                 .cleaner()
