@@ -16,9 +16,6 @@ readonly TURNS=(
 read -ra SUITE_NAMES <<<"${TURNS[*]}"
 readonly SUITE_NAMES
 
-# The first type check of quipu-sql on a machine begins by this second.
-readonly SQL_CHECK_START_SECONDS=4200
-
 # quipu-sql is a workspace of its own, made of these files.
 readonly SQL_PATHS='^(sql|client/src|node/objects|proto|lib/(cel|event|tls))/|^Cargo.toml$'
 
@@ -57,8 +54,17 @@ needs_large_build() {
   return 1
 }
 
+# Whether a check without arguments has taken more than these seconds.
+is_later_than() {
+  [ -z "$MODE" ] && ((SECONDS > $1))
+}
+
 run_suite() {
-  step "$1" "suite_${1//[-.]/_}"
+  if is_later_than "$SLOW_STEP_START_SECONDS"; then
+    summary+=("skipped      $1: no time is left on this machine; .ci/run $1")
+  else
+    step "$1" "suite_${1//[-.]/_}"
+  fi
 }
 
 # Sets `chosen` to the suites of this check's turn, and lists the others as skipped.
@@ -77,12 +83,12 @@ choose_turn() {
 
 # Without a repository, as in a source archive, every file counts as changed.
 check_sql_types() {
-  if [ "${1:-}" = --full ]; then
+  if [ "$MODE" = --full ]; then
     true
   elif [ -e .git ] && ! grep -qE "$SQL_PATHS" <<<"$(changed_files)"; then
     echo "its files did not change"
     exit "$CANNOT_RUN"
-  elif [ ! -e target/sql ] && ((SECONDS > SQL_CHECK_START_SECONDS)); then
+  elif [ ! -e target/sql ] && is_later_than "$SLOW_STEP_START_SECONDS"; then
     echo "its files changed, but no time is left; scripts/sql.sh --lint"
     exit "$CANNOT_RUN"
   fi
