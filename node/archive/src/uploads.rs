@@ -357,6 +357,8 @@ pub(super) fn is_restored(host: &ReplicaHost, replica: &Replica) -> bool {
         return false;
     };
     let metadata = host.metadata();
-    let restored = metadata.topics().get(topic).and_then(|record| record.config.restored_from());
+    let group = replica.raft().group();
+    let record = metadata.topics().get(topic).filter(|record| record.partitions.contains(&group));
+    let restored = record.and_then(|record| record.config.restored_from());
     restored.is_some_and(|(_, partitions)| *number < partitions)
 }
