@@ -333,6 +333,8 @@ def test_a_decision_and_a_subscription_notice_a_topic_that_was_created_again(clu
     assert recorder.append([event], DCBAppendCondition(DCBQuery(), recorder.read().head)) == 2
     with pytest.raises(OperationalError, match="created again"):
         next(subscription)
+    with pytest.raises(OperationalError, match="created again"):
+        recorder.read(after=stale)
 
 
 def test_another_thread_stops_a_subscription_that_waits():

@@ -39,6 +39,9 @@ pub struct TagOptions {
     /// Save the leader a round trip to a majority. The page may then be stale, and counts only once
     /// an append with its token has succeeded.
     pub speculative: bool,
+    /// That of the page whose offsets this query continues. The query then fails with
+    /// `OFFSET_OUT_OF_RANGE` if the topic was created again or restored since.
+    pub token: Option<LoadToken>,
 }
 
 /// All matching events from `start_offset` up to `next_offset`.
@@ -55,7 +58,7 @@ pub struct TagPage {
     pub more: bool,
     /// Retention has deleted the events before this offset.
     pub log_start_offset: u64,
-    /// For [`TagCondition::token`].
+    /// For [`TagOptions::token`] and [`TagCondition::token`].
     pub token: LoadToken,
 }
 
@@ -82,8 +85,9 @@ impl Client {
         query: &TagQuery,
         options: TagOptions,
     ) -> Result<TagPage, ReadError> {
-        let TagOptions { from_offset, before_offset, backward, limit, wait, node, speculative } =
-            options;
+        let TagOptions {
+            from_offset, before_offset, backward, limit, wait, node, speculative, ..
+        } = options;
         let request = &v1::QueryTagsRequest {
             topic: topic.to_owned(),
             query: to_wire(query),
@@ -93,6 +97,7 @@ impl Client {
             limit,
             max_wait_ms: wait.as_millis().try_into().unwrap_or(u32::MAX),
             speculative,
+            token: options.token.map(|token| token.to_string()).unwrap_or_default(),
         };
         let target = node.map_or_else(|| Target::Leader(topic.to_owned(), 0), Target::Node);
         let usual = self.shared.call_policy(true);

@@ -67,10 +67,12 @@ def query(
     backward: bool = False,
     limit: int | None = None,
     wait: float = 0.0,
+    token: str | None = None,
 ) -> Steps[Matches]:
     """Returns the matching events of a topic with `tags=indexed`: all, or the first `limit`.
 
     With `backward`, the newest come first. A forward query waits up to `wait` seconds for one.
+    With the `token` of an earlier query, it fails if the topic was created again or restored since.
     """
     if limit is not None and limit < 1:
         raise ValueError("limit starts at 1")
@@ -78,6 +80,8 @@ def query(
     body: Json = {"query": _items_of(self, items), "from_offset": from_offset, "backward": backward}
     if before_offset is not None:
         body["before_offset"] = before_offset
+    if token is not None:
+        body["token"] = token
     events: list[Event] = []
     first = None
     while True:
@@ -89,6 +93,7 @@ def query(
         events += map(self._event, page["events"])
         if not page["more"] or len(events) == limit:
             break
+        body["token"] = page["token"]
         if backward:
             body["before_offset"] = page["start_offset"]
         else:

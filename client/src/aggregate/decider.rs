@@ -101,8 +101,8 @@ impl Decider {
         let mut condition = TagCondition { query: query.clone(), from_offset: 0, token: None };
         let parts = if state.reads_decoded_data() { Parts::All } else { Parts::Attributes };
         loop {
-            let from_offset = condition.from_offset;
-            let options = TagOptions { from_offset, speculative, ..TagOptions::default() };
+            let (from_offset, token) = (condition.from_offset, condition.token.clone());
+            let options = TagOptions { from_offset, token, speculative, ..TagOptions::default() };
             let page = self.client.query_tags(&self.topic, query, options).await?;
             let reader = self.client.reader_of(parts, &self.topic, page.records.iter().collect());
             let reader = reader.await?;

@@ -29,6 +29,8 @@ export interface QueryOptions {
   limit?: number;
   /** How long a forward query waits if no event matches. */
   waitMs?: number;
+  /** With that of an earlier query, it fails if the topic was created again or restored since. */
+  token?: string;
   signal?: AbortSignal;
 }
 
@@ -79,13 +81,14 @@ export async function queryTags<Read>(
   query: Query,
   options: QueryOptions,
 ): Promise<Matches<Read>> {
-  checkOptions("query", options, "fromOffset beforeOffset backward limit waitMs signal");
+  checkOptions("query", options, "fromOffset beforeOffset backward limit waitMs token signal");
   const { backward, limit, signal } = options;
   if (limit !== undefined && !(Number.isInteger(limit) && limit >= 1)) {
     throw new RangeError("limit starts at 1");
   }
   const [items, path] = [itemsOf(query), `/v1/topics/${segment(topic)}/tags/query`];
-  const range = { from_offset: options.fromOffset, before_offset: options.beforeOffset };
+  const { fromOffset, beforeOffset, token } = options;
+  const range = { from_offset: fromOffset, before_offset: beforeOffset, token };
   const events: Read[] = [];
   let first: TagPageJson | undefined, page: TagPageJson;
   do {
@@ -95,6 +98,7 @@ export async function queryTags<Read>(
     page = await transport.call<TagPageJson>("POST", path, { body, waitMs, signal, isRead: true });
     first ??= page;
     for (const event of page.events) events.push(transport.event(event));
+    range.token = page.token;
     if (backward) range.before_offset = page.start_offset;
     else range.from_offset = page.next_offset;
   } while (page.more && events.length !== limit);

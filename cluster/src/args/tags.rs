@@ -23,6 +23,10 @@ pub(crate) struct QueryArgs {
     /// The first offset to look at
     #[arg(long, value_name = "OFFSET", default_value_t = 0)]
     pub(crate) from_offset: u64,
+    /// As the query that has given that offset has printed it. This one then fails if the topic was
+    /// created again or restored since
+    #[arg(long, value_name = "TOKEN")]
+    pub(crate) query_token: Option<String>,
     /// Print the newest events first
     #[arg(long, conflicts_with = "follow")]
     pub(crate) backward: bool,

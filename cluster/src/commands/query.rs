@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anyhow::ensure;
 use quipu_client::TagOptions;
 use quipu_command::args::GlobalArgs;
 use quipu_command::output::note;
@@ -20,20 +19,15 @@ pub(super) async fn run(global: &GlobalArgs, args: QueryArgs) -> anyhow::Result<
     let mut printer = Printer::new(format, None);
     let mut options = TagOptions {
         from_offset: args.from_offset,
+        token: args.query_token.clone().map(Into::into),
         backward: args.backward,
         wait: if args.follow { FOLLOW_WAIT } else { Duration::ZERO },
         ..TagOptions::default()
     };
     let (mut left, mut looked_up_to) = (args.count.unwrap_or(u64::MAX), 0);
-    let mut first_token = None;
     let (log_start, token) = loop {
         options.limit = left.try_into().unwrap_or(0);
         let mut page = client.query_tags(&args.topic, &query, options.clone()).await?;
-        ensure!(
-            *first_token.get_or_insert_with(|| page.token.clone()) == page.token,
-            "topic {} was created again or restored during the query; begin again",
-            args.topic
-        );
         if args.decode {
             printer.decode(&client, &mut page.records).await?;
         }
@@ -44,6 +38,7 @@ pub(super) async fn run(global: &GlobalArgs, args: QueryArgs) -> anyhow::Result<
         if left == 0 || !(page.more || args.follow) {
             break (page.log_start_offset, page.token);
         }
+        options.token = Some(page.token);
         match args.backward {
             true => options.before_offset = Some(page.start_offset),
             false => options.from_offset = page.next_offset,

@@ -63,6 +63,7 @@ pub(super) async fn query(
         is_backward: request.backward,
         count_max: request.limit.try_into().unwrap_or(usize::MAX),
         is_speculative: request.speculative,
+        token: request.token,
         wait: Duration::from_millis(request.max_wait_ms.into()),
     });
     let page = query_tags(ctx, read, memory).await?;

@@ -34,6 +34,8 @@ pub enum ReadError {
     Stale { lag: Option<Duration> },
     #[error("offset {offset} is not between {log_start} and {high_watermark}")]
     OutOfRange { offset: u64, log_start: u64, high_watermark: u64 },
+    #[error("the topic was created again or restored since the query of this token")]
+    OtherTopic,
     #[error(transparent)]
     Fault(#[from] BatchReadError),
     #[error("the records of the key up to version {version} are gone")]

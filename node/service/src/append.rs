@@ -136,8 +136,7 @@ pub async fn enqueue_if(
         if append.expect_end_offset.is_some() {
             return Err(ApiError::invalid("expect_end_offset: the condition takes its place"));
         }
-        let token = (!token.is_empty()).then(|| token.parse()).transpose();
-        let token = token.map_err(|_| ApiError::invalid("token: is not one of a query"))?;
+        let token = tags::parse_token(&token)?;
         let (query, memory) = (Arc::new(query), ctx.read_memory.clone());
         appends.condition = Some(Box::new(TagCondition { query, from_offset, token, memory }));
         Ok(append)

@@ -13,7 +13,7 @@ use quipu_event::{Attribute, Event, EventError, TAGS_MAX, TagPaths, TagQuery, ch
 use super::error::{ApiError, Detail};
 use super::validate::Rules;
 use crate::ApiResult;
-use node_partition::{BatchTerms, EventRules};
+use node_partition::{BatchTerms, EventRules, LoadToken};
 use node_runtime::limits;
 
 /// The tags of a valid batch.
@@ -21,6 +21,12 @@ pub(super) struct BatchTags {
     pub(super) terms: BatchTerms,
     /// The whole header of each record that gets further tags, by its index.
     headers: Vec<(usize, String)>,
+}
+
+/// Parses the token of a query's page. An empty text is none.
+pub(crate) fn parse_token(text: &str) -> ApiResult<Option<LoadToken>> {
+    let token = (!text.is_empty()).then(|| text.parse()).transpose();
+    token.map_err(|_| ApiError::invalid("token: is not one of a query"))
 }
 
 /// `None` unless the topic has `tags=indexed`.

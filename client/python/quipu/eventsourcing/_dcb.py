@@ -16,13 +16,7 @@ from eventsourcing.persistence import ProgrammingError
 
 from .._tags import Condition, QueryItem
 from .._types import Event, NewEvent
-from ._log import SOURCE, Follower, Log, bytes_of, escape, unescape
-
-
-class Head(int):
-    """The position of a read, which the library hands back as `after`, with its token."""
-
-    token: str | None = None
+from ._log import SOURCE, Follower, Head, Log, bytes_of, escape, token_of, unescape
 
 
 class QuipuDCBRecorder(Log, DCBRecorder):
@@ -50,8 +44,7 @@ class QuipuDCBRecorder(Log, DCBRecorder):
         if condition is None:
             return self._append(new, None)[-1]
         query, after = _items_of(condition.fail_if_events_match), condition.after
-        token = after.token if isinstance(after, Head) else None
-        return self._append(new, Condition(query, max(after or 0, 0), token))[-1]
+        return self._append(new, Condition(query, max(after or 0, 0), token_of(after)))[-1]
 
     def subscribe(
         self, query: DCBQuery | None = None, *, after: int | None = None

@@ -38,6 +38,16 @@ ESCAPED = re.compile(r"[%,\x00-\x1f\x7f-\x9f]|\A\s|\s\Z")
 EMPTY = "%"
 
 
+class Head(int):
+    """The position of a read, which the library hands back as `after`, with its token."""
+
+    token: str | None = None
+
+
+def token_of(position: int | None) -> str | None:
+    return position.token if isinstance(position, Head) else None
+
+
 class Log:
     def __init__(self, client: Client, topic: str) -> None:
         self.client = client
@@ -50,14 +60,16 @@ class Log:
 
     def _query(self, query: Query, *, after: int | None = None, **options: Any) -> Matches:
         """Unlike the client's call, it finds nothing after a position that does not exist yet."""
-        start = max(after or 0, 0)
+        start, token = max(after or 0, 0), token_of(after)
         with library_errors():
             try:
-                return self.client.query(self.topic, query, from_offset=start, **options)
+                return self.client.query(
+                    self.topic, query, from_offset=start, token=token, **options
+                )
             except QuipuError as error:
                 if error.code != "OFFSET_OUT_OF_RANGE":
                     raise
-                last = self.client.query(self.topic, backward=True, limit=1)
+                last = self.client.query(self.topic, backward=True, limit=1, token=token)
                 # The same code stands for deleted events, which a reader must not skip unawares.
                 if start < last.log_start_offset:
                     raise
@@ -87,7 +99,7 @@ class Follower:
     def __init__(self, log: Log, query: Query, after: int | None) -> None:
         self._log, self._query, self._after = log, query, max(after or 0, 0)
         self._events: deque[Event] = deque()
-        self._token: str | None = None
+        self._token = token_of(after)
 
     def next(self, is_stopped: Callable[[], bool]) -> Event:
         while not is_stopped():
@@ -105,16 +117,14 @@ class Follower:
                 from_offset=self._after,
                 limit=PAGE_EVENTS,
                 wait=POLL_SECONDS,
+                token=self._token,
             )
         except UnavailableError as error:
             warn_of_outage(error)
             sleep(OUTAGE_PAUSE_SECONDS)
         else:
-            self._token = self._token or matches.token
-            if matches.token != self._token:
-                raise OperationalError(f"topic {self._log.topic} was created again or restored")
             self._events.extend(matches.events)
-            self._after = matches.next_offset
+            self._after, self._token = matches.next_offset, matches.token
 
 
 @contextmanager

@@ -182,7 +182,7 @@ impl Session {
                 ..read
             });
             condition.from_offset = condition.from_offset.max(page.next_offset);
-            condition.token.get_or_insert(page.token);
+            options.token = Some(condition.token.get_or_insert(page.token).clone());
             let token = *token.get_or_insert(Token { span, is_speculative });
             page_count += 1;
             if !page.more || page_count == pages_max {

@@ -50,6 +50,9 @@ pub(super) struct TagSearch {
     limit: Option<u32>,
     /// How long a forward query waits while no event matches.
     wait_ms: Option<u32>,
+    /// That of the page whose offsets this query continues. The query then has status 410 if the
+    /// topic was created again or restored since.
+    token: Option<String>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -64,7 +67,7 @@ pub(super) struct TagPage {
     more: bool,
     /// Retention has deleted the events before this offset.
     log_start_offset: u64,
-    /// For a condition.
+    /// For the next page, and for a condition.
     token: String,
 }
 
@@ -111,6 +114,7 @@ pub(super) async fn query_tags(
         backward: body.backward,
         limit: extract::limit(body.limit)?,
         wait: extract::wait(body.wait_ms),
+        token: body.token.map(Into::into),
         ..TagOptions::default()
     };
     let query = query_of(body.query);

@@ -34,6 +34,8 @@ pub struct TagRead {
     pub bytes_max: usize,
     /// A leader may skip the confirmation of its leadership, and leave that to an append.
     pub is_speculative: bool,
+    /// That of the page from which `offsets` come.
+    pub token: Option<LoadToken>,
     /// How long a forward query waits while no event matches.
     pub wait_until: Instant,
     /// The deadline of everything else.
@@ -98,6 +100,9 @@ impl<'a> Events<'a> {
             token = unconfirmed;
         } else {
             partition.barrier(Level::Linearizable, deadline).await?;
+        }
+        if read.token.is_some_and(|earlier| earlier.group != token.group) {
+            return Err(ReadError::OtherTopic);
         }
         let Range { start, end } = read.offsets;
         let (log_start, high_watermark) = partition.offsets();

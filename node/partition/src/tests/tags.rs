@@ -53,6 +53,7 @@ fn read(query: TagQuery) -> TagRead {
         count_max: usize::MAX,
         bytes_max: 1 << 20,
         is_speculative: false,
+        token: None,
         wait_until: Instant::now(),
         deadline: deadline(),
     }
@@ -220,6 +221,12 @@ fn a_speculative_read_counts_only_with_its_own_leader() {
         }
         tokens.push("1001-0".parse().unwrap());
         fixture.restart().await;
+        for (token, continues) in tokens.iter().zip([true, true, false]) {
+            let read = TagRead { token: Some(*token), ..read(TagQuery::default()) };
+            let page =
+                fixture.partition.events().query_tags(read, &mut Reservation::unshared()).await;
+            assert_eq!(matches!(page, Err(ReadError::OtherTopic)), !continues, "{token}");
+        }
         for (token, holds) in tokens.into_iter().zip([false, true, false]) {
             let (partition, unless) = (&fixture.partition, Some((TagQuery::tagged(["b"]), 0)));
             let mut append = append_if(partition, &Batch::of([tagged("t", "a")]), unless);

@@ -145,6 +145,10 @@ impl ApiError {
                 let range = Detail::Range { log_start, high_watermark };
                 Self::new(ErrorCode::OffsetOutOfRange, message).with(range)
             }
+            ReadError::OtherTopic => Self::new(
+                ErrorCode::OffsetOutOfRange,
+                format!("{what}: {failure}; begin again at offset 0, without the token"),
+            ),
             ReadError::KeyIndexBehind { offsets } => Self::key_index_behind(what, offsets),
             ReadError::TagIndexBehind { .. } => {
                 Self::overloaded(format!("{what}: {failure}; try again later"))

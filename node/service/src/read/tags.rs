@@ -28,6 +28,8 @@ pub struct QueryTags {
     /// 0 and more than [`limits::TAG_PAGE_EVENTS_MAX`] mean that limit.
     pub count_max: usize,
     pub is_speculative: bool,
+    /// That of an earlier page, or empty.
+    pub token: String,
     /// Capped at [`limits::FETCH_WAIT_MAX`].
     pub wait: Duration,
 }
@@ -39,9 +41,18 @@ pub async fn query_tags(
 ) -> ApiResult<TagPage> {
     let found = async {
         ctx.cluster_node()?;
-        let QueryTags { partition, query, offsets, is_backward, count_max, is_speculative, wait } =
-            request?;
+        let QueryTags {
+            partition,
+            query,
+            offsets,
+            is_backward,
+            count_max,
+            is_speculative,
+            token,
+            wait,
+        } = request?;
         tags::check_query(&query)?;
+        let token = tags::parse_token(&token)?;
         ctx.throttle(Meter::BytesOut, 0).await?;
         let now = Instant::now();
         let deadline = now + limits::CALL_WITHIN;
@@ -55,6 +66,7 @@ pub async fn query_tags(
             count_max: if count_max == 0 { most } else { count_max.min(most) },
             bytes_max: ctx.cap_response_bytes(limits::FETCH_BYTES_DEFAULT),
             is_speculative,
+            token,
             wait_until: now + wait.min(limits::FETCH_WAIT_MAX),
             deadline,
         };

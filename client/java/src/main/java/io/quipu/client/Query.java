@@ -61,6 +61,11 @@ public final class Query {
     return with("wait_ms", time.toMillis());
   }
 
+  /** With that of an earlier query, it fails if the topic was created again or restored since. */
+  public Query token(String token) {
+    return new Query(topic, items, options.deepCopy().put("token", token));
+  }
+
   Matches run(Session session) {
     ObjectNode body = options.deepCopy().set("query", QueryItem.toJson(items));
     boolean isBackward = options.has("backward");
@@ -76,6 +81,7 @@ public final class Query {
       if (events.addAll(Json.list(page.path("events"), session.types::decode))) {
         body.remove("wait_ms");
       }
+      body.set("token", page.get("token"));
       if (isBackward) {
         body.set("before_offset", page.get("start_offset"));
       } else {

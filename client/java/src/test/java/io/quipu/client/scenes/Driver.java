@@ -272,6 +272,7 @@ public final class Driver {
       query =
           switch (option.getKey()) {
             case "from_offset" -> query.fromOffset(it.asLong());
+            case "token" -> query.token(it.asString());
             case "before_offset" -> query.beforeOffset(it.asLong());
             case "backward" -> query.backward();
             case "limit" -> query.limit(it.asInt());
