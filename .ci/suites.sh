@@ -10,7 +10,7 @@ readonly TURNS=(
   "kafka-clients transaction-kills kafka-tools s3-switch kafka-connect kafka-logins racks"
   "zoo java"
   "kafka-migration kafka-streams kafka-flink package client-packages"
-  "sql openapi console eventsourcing"
+  "sql openapi console eventsourcing tag-queries"
   "strict-sim fuzz rustdoc openid generated-clients"
 )
 read -ra SUITE_NAMES <<<"${TURNS[*]}"
@@ -137,6 +137,7 @@ scenes() {
 
 suite_console() { scenes test_console{,_tasks}.py; }
 suite_eventsourcing() { scenes test_eventsourcing.py; }
+suite_tag_queries() { scenes test_queries.py; }
 suite_openid() { scenes test_openid.py; }
 suite_java() { QUIPU_BIN=$BIN bash scripts/java.sh --scenes; }
 suite_racks() { need prometheus --version && scenes test_racks.py -rP; }

@@ -71,6 +71,19 @@ def test_a_query_joins_its_pages_in_both_directions(cluster, connect, topic):
     assert (offsets(last), last["next_offset"], last["more"]) == ([10_550], count, True)
 
 
+def test_a_query_does_not_continue_in_a_topic_that_was_created_again(cluster, connect, topic):
+    client = connect()
+    client.append(topic, [tagged()])
+    after = {"from_offset": 1, "token": client.query(topic, [MATH])["token"]}
+    assert client.query(topic, [MATH], **after)["next_offset"] == 1
+    cluster.call("DELETE", f"topics/{topic}")
+    cluster.topic(1, topic, keys=None, tags="indexed")
+    client.append(topic, [tagged("course:math")] * 2)
+    with pytest.raises(quipu.QuipuError, match="created again") as refused:
+        client.query(topic, [MATH], **after)
+    assert refused.value.code == "OFFSET_OUT_OF_RANGE"
+
+
 def test_a_query_waits_for_a_matching_event(cluster, connect, topic):
     client = connect()
     assert client.query(topic, [ADA], wait=0.1)["events"] == []

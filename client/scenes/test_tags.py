@@ -282,18 +282,6 @@ def test_a_condition_fails_in_a_topic_that_was_created_again(cluster, client, to
         client.append(topic, NewEvent("t", tags=["a"]))
 
 
-def test_a_query_does_not_continue_in_a_topic_that_was_created_again(cluster, client, topic):
-    client.append(topic, NewEvent("t"))
-    token = client.query(topic, A).token
-    assert client.query(topic, A, from_offset=1, token=token).next_offset == 1
-    cluster.call("DELETE", f"topics/{topic}")
-    cluster.topic(1, topic, keys="", tags="indexed")
-    client.append(topic, [NewEvent("t", tags=["a"])] * 2)
-    with pytest.raises(quipu.QuipuError, match="created again") as refused:
-        client.query(topic, A, from_offset=1, token=token)
-    assert refused.value.code == "OFFSET_OUT_OF_RANGE"
-
-
 def test_the_command_line_stops_following_a_topic_that_was_created_again(cluster, client, topic):
     client.append(topic, NewEvent("t", "old", tags=["a"]))
     command = [BIN / "quipu", "query", topic, "a", "--follow"]
