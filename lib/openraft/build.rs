@@ -1,7 +1,6 @@
-//! Copies the source of the published openraft, lets its queues start empty, lets a leader write
-//! without a lease, removes a panic after a cancelled call, and makes the validation of its state
-//! optional. Raft's safety depends on none of these. As a build script, this applies to every
-//! build, also to `cargo install --git`.
+//! Copies the source of the published openraft, and applies [`CHANGES`] to the copy; see
+//! docs/adr/0017-many-raft-groups.md. As a build script, this applies to every build, also to
+//! `cargo install --git`.
 
 use std::env;
 use std::error::Error;
@@ -9,21 +8,37 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each has a file, a text that is there once, and its replacement.
-const CHANGES: [(&str, &str, &str); 6] = [
+const CHANGES: [(&str, &str, &str); 7] = [
+    // A write or a change of members needs no lease.
+    ("core/raft_core.rs", "if !lh.is_lease_valid() {", "if false {"),
+    // No read relies on a lease, so a restarted follower votes at once.
     (
-        "core/raft_core.rs",
-        "let mut lh = match self.ensure_writable_leader_handler()",
-        "let mut lh = match self.ensure_leader_handler()",
+        "engine/engine_impl.rs",
+        "self.state.vote.touch(C::now(), self.config.timer_config.leader_lease);",
+        "",
     ),
-    ("engine/engine_impl.rs", "EngineOutput::new(4096)", "EngineOutput::new(0)"),
-    ("engine/engine_output.rs", "pending_capacity = 1024", "pending_capacity = 0"),
-    ("raft/mod.rs", "with_capacity(1024 * 8)", "with_capacity(0)"),
+    // An append does not change the server metrics, which would wake their watchers.
+    ("core/raft_core.rs", "st.last_leader_contact().map(SerdeInstant::new)", "None"),
+    // A closed stream is dropped. It could otherwise block the core until a dead node times out.
     (
-        "raft/raft_inner.rs",
-        r#"unreachable!("RaftCore should have already quit")"#,
-        "Err(Fatal::Stopped)",
+        "replication/mod.rs",
+        "self.finish_closed_session(session_tx, Self::drain(resp_strm)).await;",
+        "",
     ),
-    ("replication/inflight_append_queue.rs", "with_capacity(32)", "new()"),
+    // Committed entries are read while they are applied, not all at once.
+    ("core/sm/worker.rs", "self.worker_loop(reader, commands)", "self.run(reader, commands)"),
+    (
+        "core/sm/worker.rs",
+        "mod intake;",
+        r#"mod intake; include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/worker.rs"));"#,
+    ),
+    // A snapshot also replaces a shorter log that ends in a later term.
+    (
+        "engine/handler/following_handler/mod.rs",
+        "let local = self.state.get_log_id(snap_last_log_id.index());",
+        "let later = self.state.last_log_id().filter(|last| **last > snap_last_log_id).cloned();
+         let local = self.state.get_log_id(snap_last_log_id.index()).or(later);",
+    ),
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

@@ -50,24 +50,22 @@ impl CommitNotices {
         self.hurry_until.send_modify(|known| *known = until.max(*known));
     }
 
-    /// Forwards requests, but delays notices and drops those that a later request replaces, calling
-    /// `superseded` for each. The first request opens the stream and is never delayed.
-    pub(super) fn hold<S, U, F>(
+    /// Forwards requests, but delays notices and drops those that a later request replaces. The
+    /// first request opens the stream and is never delayed.
+    pub(super) fn hold<S, U>(
         &self,
         requests: S,
         is_unread: U,
-        superseded: F,
-    ) -> impl Stream<Item = Request> + Send + use<S, U, F>
+    ) -> impl Stream<Item = Request> + Send + use<S, U>
     where
         S: Stream<Item = Request> + Send + 'static,
         U: Fn() -> bool + Send,
-        F: Fn() + Send,
     {
         let requests = requests.boxed().fuse();
         let hurry = self.hurry_until.subscribe();
         futures::stream::unfold(
-            (requests, hurry, self.active_leaders.clone(), is_unread, superseded, false),
-            async |(mut requests, mut hurry, leaders, is_unread, superseded, is_open)| {
+            (requests, hurry, self.active_leaders.clone(), is_unread, false),
+            async |(mut requests, mut hurry, leaders, is_unread, is_open)| {
                 let mut next = requests.next().await?;
                 let held_until = Instant::now() + held_for(&leaders);
                 while is_open
@@ -77,10 +75,7 @@ impl CommitNotices {
                     tokio::select! {
                         biased;
                         later = requests.next() => match later {
-                            Some(later) => {
-                                next = later;
-                                superseded();
-                            }
+                            Some(later) => next = later,
                             None => break,
                         },
                         // An error means that the replica is being closed.
@@ -88,7 +83,7 @@ impl CommitNotices {
                         () = sleep_until(held_until), if !is_unread() => if !is_unread() { break },
                     }
                 }
-                Some((next, (requests, hurry, leaders, is_unread, superseded, true)))
+                Some((next, (requests, hurry, leaders, is_unread, true)))
             },
         )
     }
@@ -103,8 +98,6 @@ fn held_for(active_leaders: &GaugeMetric) -> Duration {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicU64, Ordering};
-
     use bytes::Bytes;
     use tokio::sync::mpsc;
     use tokio_stream::wrappers::UnboundedReceiverStream;
@@ -130,7 +123,6 @@ mod tests {
         notices: CommitNotices,
         input: mpsc::UnboundedSender<Request>,
         output: mpsc::UnboundedReceiver<(Duration, u64)>,
-        superseded: Arc<AtomicU64>,
     }
 
     /// Opens a stream that reports the send time and commit index of each request.
@@ -140,14 +132,9 @@ mod tests {
 
     async fn held_for_follower(is_unread: bool) -> Held {
         let notices = CommitNotices::new(GaugeMetric::default());
-        let superseded = Arc::new(AtomicU64::new(0));
         let (input, requests) = mpsc::unbounded_channel();
         let (sender, mut output) = mpsc::unbounded_channel();
-        let count = superseded.clone();
-        let count = move || {
-            count.fetch_add(1, Ordering::Relaxed);
-        };
-        let stream = notices.hold(UnboundedReceiverStream::new(requests), move || is_unread, count);
+        let stream = notices.hold(UnboundedReceiverStream::new(requests), move || is_unread);
         let start = Instant::now();
         tokio::spawn(stream.for_each(move |request| {
             let committed = request.leader_commit.map_or(0, |at| at.index());
@@ -156,7 +143,7 @@ mod tests {
         }));
         input.send(request(0, false)).expect("open");
         assert_eq!(output.recv().await, Some((Duration::ZERO, 0)), "the first passes at once");
-        Held { notices, input, output, superseded }
+        Held { notices, input, output }
     }
 
     #[tokio::test(start_paused = true)]
@@ -167,7 +154,6 @@ mod tests {
         held.input.send(request(2, true)).expect("open");
         let sent = held.output.recv().await;
         assert_eq!(sent, Some((limits::COMMIT_NOTICE_HELD / 2, 2)));
-        assert_eq!(held.superseded.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test(start_paused = true)]
@@ -178,7 +164,6 @@ mod tests {
             tokio::time::sleep(limits::COMMIT_NOTICE_HELD / 4).await;
         }
         assert_eq!(held.output.recv().await, Some((limits::COMMIT_NOTICE_HELD, 3)));
-        assert_eq!(held.superseded.load(Ordering::Relaxed), 2);
     }
 
     #[tokio::test(start_paused = true)]

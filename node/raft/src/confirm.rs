@@ -126,7 +126,7 @@ impl Confirmer {
     }
 }
 
-/// Whether `replicas` is a majority of every configuration in `configs` (two in joint consensus).
+/// Whether `replicas` is a majority of every configuration in `configs` (several in joint consensus).
 pub(super) fn is_majority(configs: &[BTreeSet<u64>], replicas: &BTreeSet<u64>) -> bool {
     configs.iter().all(|config| config.intersection(replicas).count() > config.len() / 2)
 }

@@ -3,6 +3,9 @@
 //! Other crates use consensus only through [`RaftGroup`], which hides openraft's types. They see a
 //! log id as a [`RaftPosition`].
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;

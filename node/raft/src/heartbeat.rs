@@ -28,7 +28,7 @@ impl RaftGroup {
     }
 
     /// Whether this replica and the voters on the nodes that `counts` are a majority, in joint
-    /// consensus of both configurations.
+    /// consensus of each configuration.
     pub fn has_majority(&self, counts: impl Fn(NodeUuid) -> bool) -> bool {
         let metrics = self.raft().metrics();
         let members = metrics.borrow_watched().membership_config.clone();

@@ -9,8 +9,7 @@
 //! - `closing`: a group's promise to commit no entry of an earlier order time.
 //! - openraft's traits: `log_store` with its cache `tail`, `machine`, `network`, `runtime`,
 //!   `types`. `wire` has the encodings.
-//! - `replication`, with `commit_notices` (delays empty requests), `in_flight` (send times),
-//!   `purge_guard` (ends streams that need a snapshot), `transfer` (snapshots in pages).
+//! - `replication`, with `commit_notices` (delays empty requests), `transfer` (snapshots in pages).
 //! - [`peer`]: the gRPC connections that all groups share.
 //! - [`offline`]: writes a log that is not open, for restores and recoveries.
 //! - For tests and the simulator: [`harness`], [`probe`], and `planted` (planted bugs).
@@ -25,7 +24,6 @@ mod group;
 mod handover;
 pub mod harness;
 mod heartbeat;
-mod in_flight;
 mod leadership;
 mod log_store;
 mod machine;
@@ -38,7 +36,6 @@ pub mod peer;
 mod planted;
 pub mod probe;
 mod proposals;
-mod purge_guard;
 mod readers;
 mod replication;
 mod rounds;

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use node_core::ids::ReplicaId;
 use node_runtime::limits;
 use openraft::error::{ClientWriteError, RaftError};
+use tokio::time::{Instant, timeout_at};
 
-use super::group::{RaftGroup, RaftGroupError, error_of, stopped};
+use super::group::{RaftGroup, RaftGroupError, Role, error_of, stopped};
 use super::types::{ReplicaNode, Types};
 
 impl RaftGroup {
@@ -16,7 +17,7 @@ impl RaftGroup {
         replica: ReplicaId,
         node: ReplicaNode,
     ) -> Result<(), RaftGroupError> {
-        change_with_timeout(self.raft().add_learner(replica.0, node, false)).await
+        self.change_members(self.raft().add_learner(replica.0, node, false)).await
     }
 
     /// Makes `voters` the voters. Former voters become learners if `retain` is set, and leave
@@ -27,7 +28,7 @@ impl RaftGroup {
         retain: bool,
     ) -> Result<(), RaftGroupError> {
         let voters: BTreeSet<u64> = voters.into_iter().map(|replica| replica.0).collect();
-        let change = change_with_timeout(self.raft().change_membership(voters.clone(), retain));
+        let change = self.change_members(self.raft().change_membership(voters.clone(), retain));
         Box::pin(self.keeping_promises(&voters, change)).await
     }
 
@@ -37,22 +38,33 @@ impl RaftGroup {
         learners: BTreeSet<ReplicaId>,
     ) -> Result<(), RaftGroupError> {
         let learners: BTreeSet<u64> = learners.into_iter().map(|replica| replica.0).collect();
-        let change = openraft::ChangeMembers::RemoveNodes(learners);
-        change_with_timeout(self.raft().change_membership(change, true)).await
+        let change = openraft::impls::ChangeMembers::RemoveNodes(learners);
+        self.change_members(self.raft().change_membership(change, true)).await
     }
-}
 
-/// Waits for a membership change, with a timeout. Without a majority it would never finish, and the
-/// caller has other groups to reconcile; a later round finishes an incomplete change.
-async fn change_with_timeout<T>(
-    change: impl Future<Output = Result<T, RaftError<Types, ClientWriteError<Types>>>>,
-) -> Result<(), RaftGroupError> {
-    match tokio::time::timeout(limits::PROPOSAL_TIMEOUT, change).await {
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
-            Err(error_of(forward))
+    /// Runs a membership change, with a timeout. Without a majority it would never finish, and the
+    /// caller has other groups to reconcile; a later round finishes an incomplete change.
+    async fn change_members<T>(
+        &self,
+        change: impl Future<Output = Result<T, RaftError<Types, ClientWriteError<Types>>>>,
+    ) -> Result<(), RaftGroupError> {
+        let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
+        // A new leader must first commit an entry, or it and its predecessor could each leave a
+        // joint consensus for another configuration. Until then openraft refuses the change.
+        let may_change = || {
+            let summary = self.summary();
+            summary.role != Role::Leader || summary.committed_in_term
+        };
+        if !self.until(deadline, may_change).await {
+            return Err(RaftGroupError::NoQuorum);
         }
-        Ok(Err(error)) => Err(stopped(error)),
-        Err(_) => Err(RaftGroupError::OutcomeUnknown),
+        match timeout_at(deadline, change).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
+                Err(error_of(forward))
+            }
+            Ok(Err(error)) => Err(stopped(error)),
+            Err(_) => Err(RaftGroupError::OutcomeUnknown),
+        }
     }
 }

@@ -16,8 +16,8 @@ use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use quipu_proto::peer::v1 as pb;
 use quipu_proto::peer::v1::raft_request::Kind as Request;
@@ -40,7 +40,7 @@ use node_runtime::metrics::Metrics;
 use node_runtime::run_queue::TaskGroup;
 
 pub(super) type RpcError = RPCError<Types>;
-type AppendResponses<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RpcError>>;
+type AppendResponses<'s> = BoxStream<'s, Result<AppendResult<Types>, RpcError>>;
 
 /// Creates the [`Route`]s of one group.
 #[derive(Clone)]
@@ -165,19 +165,21 @@ impl Route {
         })
     }
 
+    /// openraft sends no other heartbeat to the replica until this one has ended.
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<Types>,
-    ) -> Result<StreamAppendResult<Types>, RpcError> {
+        deadline: Duration,
+    ) -> Result<AppendResult<Types>, RpcError> {
         let request = Request::Append(wire::append_to_pb(self.target.clone(), &request));
         let reply = self.send(Lane::Control, request)?;
-        self.append_result(reply.await)
+        self.append_result(timeout(deadline, reply).await.map_err(unreachable)?)
     }
 
     pub(super) fn append_result(
         &self,
         reply: Result<Response, RecvError>,
-    ) -> Result<StreamAppendResult<Types>, RpcError> {
+    ) -> Result<AppendResult<Types>, RpcError> {
         let Ok(Response::Append(response)) = reply else { return Err(failure(reply)) };
         if self.network.readers.note_follower(self.target.replica, response.unread) {
             self.network.notices.hurry();
@@ -208,22 +210,23 @@ impl RaftNetworkV2<Types> for Route {
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RpcError> {
-        Ok(timeout(option.hard_ttl(), self.heartbeat(request)).await.map_err(unreachable)??.into())
+    ) -> Result<AppendResult<Types>, RpcError> {
+        self.heartbeat(request, option.hard_ttl()).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<AppendResponses<'s>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let route = &*self;
+        let (route, deadline) = (&*self, option.hard_ttl());
         let responses = match route.purpose {
-            // openraft sets a timeout of its own.
-            Purpose::Heartbeats => input.then(|request| route.heartbeat(request)).boxed(),
+            Purpose::Heartbeats => {
+                input.then(move |request| route.heartbeat(request, deadline)).boxed()
+            }
             Purpose::Entries => replicate(route, input),
         };
         std::future::ready(Ok(responses)).boxed()

@@ -190,14 +190,13 @@ fn config(timing: RaftTiming, entries_kept: u64) -> Result<Arc<openraft::Config>
         install_snapshot_timeout: ms(limits::SNAPSHOT_TIMEOUT),
         // The failover monitor triggers heartbeats and elections.
         enable_tick: false,
+        enable_elect: false,
         enable_pre_vote: Some(true),
         // A restarted leader must be re-elected: its applied state may lag what it acknowledged.
         enable_leader_restore: Some(false),
         // Resend entries to a follower whose disk was rolled back or lost acknowledged writes.
         // Otherwise the leader panics, or stops replicating to it.
         allow_log_reversion: Some(true),
-        // These statistics are not compiled in, but would still reserve 150 kB per group.
-        log_stage_capacity: Some(1),
         ..openraft::Config::default()
     };
     config.validate().map(Arc::new).map_err(stopped)

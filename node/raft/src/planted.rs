@@ -7,7 +7,7 @@ use std::time::Duration;
 use node_core::position::RaftPosition;
 use node_core::zoo::{self, Bug};
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::{AppendEntriesRequest, ReadPolicy, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, ReadPolicy};
 use parking_lot::Mutex;
 
 use super::group::{RaftGroup, RaftGroupError};
@@ -20,6 +20,7 @@ impl RaftGroup {
     pub fn planted_timers(&self, is_node_dead: bool) {
         if zoo::is(Bug::TimerInEachGroup) {
             self.raft().runtime_config().tick(is_node_dead);
+            self.raft().runtime_config().elect(is_node_dead);
         }
     }
 
@@ -87,10 +88,10 @@ impl Sent {
     }
 
     /// Handles the response to the oldest outstanding request.
-    pub(super) fn count(&self, response: StreamAppendResult<Types>) -> StreamAppendResult<Types> {
+    pub(super) fn count(&self, response: AppendResult<Types>) -> AppendResult<Types> {
         let last = self.0.lock().pop_front().flatten();
         match response {
-            Err(StreamAppendError::Conflict(_)) if zoo::is(Bug::ConflictCounted) => Ok(last),
+            Err(AppendError::Conflict { .. }) if zoo::is(Bug::ConflictCounted) => Ok(last),
             response => response,
         }
     }

@@ -28,7 +28,7 @@ pub struct LiveReplica {
     pub last_index: Option<u64>,
     /// The last entry it knows to be committed.
     pub committed: Option<RaftPosition>,
-    /// The effective voters. In joint consensus there are two sets, the old one first.
+    /// The effective voters. In joint consensus there are several sets, the oldest first.
     pub voters: Vec<BTreeSet<u64>>,
     /// The index of the membership entry that set `voters`.
     pub voters_since: u64,

@@ -9,15 +9,13 @@ use std::time::Duration;
 
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use parking_lot::Mutex;
 use quipu_proto::peer::v1::raft_request::Kind;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{sleep, timeout};
 
-use super::in_flight::InFlight;
 use super::network::{Route, RpcError, unreachable};
-use super::purge_guard::PurgeGuard;
 use super::types::Types;
 use super::{tail, wire};
 use crate::peer::{Lane, Pacing, Reply, payload_bytes};
@@ -25,15 +23,11 @@ use node_runtime::admission::Permit;
 use node_runtime::limits;
 
 type Request = AppendEntriesRequest<Types>;
-type Response = Result<StreamAppendResult<Types>, RpcError>;
+type Response = Result<AppendResult<Types>, RpcError>;
 
 #[derive(Debug, thiserror::Error)]
-enum ReplicationError {
-    #[error("the entries that it lacks are purged here: it needs a snapshot")]
-    NeedsSnapshot,
-    #[error("its node is down")]
-    NodeDown,
-}
+#[error("its node is down")]
+struct NodeDownError;
 
 /// What a route remembers from one stream of appends to the next.
 #[derive(Default)]
@@ -63,7 +57,7 @@ impl Progress {
         if pacing.is_down() {
             let waited = timeout(doubled(limits::DOWN_NODE_WAIT, failures), pacing.up()).await;
             self.failed();
-            waited.map_err(|_| unreachable(ReplicationError::NodeDown))?;
+            waited.map_err(|_| unreachable(NodeDownError))?;
             self.0.lock().failures = 0;
         } else if failures > 0 {
             sleep(doubled(limits::REPLICATION_BACKOFF, failures - 1)).await;
@@ -98,7 +92,6 @@ struct Pipeline<'r> {
     /// `None` after the last request.
     requests: Option<BoxStream<'r, (Request, Option<CatchUpPermit>)>>,
     has_started: bool,
-    guard: PurgeGuard,
     lane: Lane,
     sent: VecDeque<Sent>,
     sent_bytes: usize,
@@ -112,21 +105,15 @@ pub(super) fn replicate(
     route: &Route,
     input: impl Stream<Item = Request> + Send + Unpin + 'static,
 ) -> BoxStream<'_, Response> {
-    let in_flight = InFlight::default();
-    let guard = PurgeGuard::default();
-    let log = route.network.log.clone();
-    let requests = guard.clone().watch(in_flight.requests(input), move |at| log.is_purged(at));
-    let held = in_flight.clone();
     let (readers, follower) = (route.network.readers.clone(), route.target.replica);
     let is_unread = move || readers.is_follower_unread(follower);
-    let requests = route.network.notices.hold(requests, is_unread, move || held.superseded());
+    let requests = route.network.notices.hold(input, is_unread);
     let pacing = route.link().pacing().clone();
     let pipeline = Pipeline {
         route,
         requests: Some(paced(route, pacing.clone(), requests.boxed()).boxed()),
         pacing,
         has_started: false,
-        guard,
         lane: Lane::Appends,
         sent: VecDeque::new(),
         sent_bytes: 0,
@@ -136,7 +123,7 @@ pub(super) fn replicate(
     let responses = futures::stream::unfold(Box::new(pipeline), async |mut pipeline| {
         Some((pipeline.next_response().await?, pipeline))
     });
-    in_flight.responses(responses.boxed()).boxed()
+    responses.boxed()
 }
 
 /// Takes each request from openraft only when it may be sent.
@@ -227,10 +214,7 @@ impl Pipeline<'_> {
                     },
                     None => self.requests = None,
                 },
-                else => {
-                    let error = || Err(unreachable(ReplicationError::NeedsSnapshot));
-                    return self.guard.has_tripped().then(error);
-                }
+                else => return None,
             }
         }
     }

@@ -114,8 +114,8 @@ pub(super) async fn confirmed_index(raft: Raft) -> Result<RaftPosition, RaftGrou
         }
         RaftError::Fatal(fatal) => stopped(fatal),
     })?;
-    let log_id = linearizer.read_log_id().log_id();
-    Ok(RaftPosition { term: term_of(log_id), index: log_id.index() })
+    let log_id = *linearizer.read_log_id().log_id();
+    Ok(RaftPosition { term: term_of(&log_id), index: log_id.index() })
 }
 
 #[cfg(test)]

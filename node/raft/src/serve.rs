@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use node_core::ids::GroupId;
 use openraft::async_runtime::watch::WatchReceiver as _;
-use openraft::raft::{AppendEntriesResponse, StreamAppendError, TransferLeaderRequest};
+use openraft::raft::TransferLeaderRequest;
 use quipu_proto::peer::v1 as pb;
 use tokio::task::unconstrained;
 
@@ -50,18 +50,10 @@ impl RaftGroup {
         let request = wire::append_from_pb(request)?;
         #[cfg(quipu_zoo)]
         let request = super::planted::trusting_the_index(self.log(), request);
-        let (prev, last) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
-        let response = unconstrained(self.raft().append_entries(request)).await;
-        let result = match response.map_err(stopped)? {
-            AppendEntriesResponse::Success => Ok(last.or(prev)),
-            AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
-            AppendEntriesResponse::Conflict => {
-                Err(StreamAppendError::Conflict(prev.ok_or(MalformedError("append"))?))
-            }
-            AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-        };
+        let has_entries = !request.entries.is_empty();
+        let result = unconstrained(self.raft().append_entries(request)).await.map_err(stopped)?;
         // Only committed entries are awaited: the others may need this response to commit.
-        if last.is_some()
+        if has_entries
             && self.log().has_apply_backlog()
             && let Some(committed) = self.summary().committed_index
         {
@@ -77,7 +69,7 @@ impl RaftGroup {
         request: pb::VoteRequest,
     ) -> Result<pb::VoteResponse, ServeError> {
         let pre_vote = request.pre_vote;
-        let request = wire::vote_request_from_pb(request)?;
+        let request = wire::vote_request_from_pb(request, self.log().vote())?;
         let theirs = request.last_log_id;
         let term = request.vote.leader_id.term;
         let response = if pre_vote {

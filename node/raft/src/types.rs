@@ -27,7 +27,9 @@ impl openraft::RaftTypeConfig for Types {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Command, u64, ReplicaNode>;
+    type Membership = Membership;
+    type MembershipEdit = openraft::impls::ChangeMembers<u64, ReplicaNode>;
+    type Payload = openraft::EntryPayload<Command, Membership>;
     type Entry = openraft::Entry<CommittedLeaderId, Self::Payload>;
     type AsyncRuntime = Runtime;
     type Responder<T>

@@ -5,9 +5,7 @@ use bytes::Bytes;
 use node_core::ids::{GroupId, ReplicaId};
 use node_core::zoo::{self, Bug};
 use openraft::EntryPayload;
-use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, VoteRequest, VoteResponse,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest, VoteResponse};
 use prost::Message as _;
 use quipu_proto::peer::v1 as pb;
 use uuid::Uuid;
@@ -191,12 +189,12 @@ pub(super) fn append_from_pb(
     if dense { Ok(request) } else { Err(MalformedError("entries: their indexes have a gap")) }
 }
 
-pub(super) fn append_result_to_pb(result: StreamAppendResult<Types>) -> pb::AppendEntriesResponse {
+pub(super) fn append_result_to_pb(result: AppendResult<Types>) -> pb::AppendEntriesResponse {
     use pb::append_entries_response::Status;
     let (status, log_id, vote) = match result {
         Ok(matched) => (Status::Matched, matched, None),
-        Err(StreamAppendError::Conflict(at)) => (Status::Conflict, Some(at), None),
-        Err(StreamAppendError::HigherVote(vote)) => (Status::HigherVote, None, Some(vote)),
+        Err(AppendError::Conflict { log_id: at, hint: _ }) => (Status::Conflict, Some(at), None),
+        Err(AppendError::HigherVote(vote)) => (Status::HigherVote, None, Some(vote)),
     };
     pb::AppendEntriesResponse {
         status: status.into(),
@@ -208,15 +206,16 @@ pub(super) fn append_result_to_pb(result: StreamAppendResult<Types>) -> pb::Appe
 
 pub(super) fn append_result_from_pb(
     response: pb::AppendEntriesResponse,
-) -> Result<StreamAppendResult<Types>, MalformedError> {
+) -> Result<AppendResult<Types>, MalformedError> {
     use pb::append_entries_response::Status;
     let log_id = log_id_from_pb_option(response.log_id)?;
     Ok(match Status::try_from(response.status) {
         Ok(Status::Matched | Status::Partial) => Ok(log_id),
         Ok(Status::Conflict) => {
-            Err(StreamAppendError::Conflict(log_id.ok_or(MalformedError("append answer"))?))
+            let log_id = log_id.ok_or(MalformedError("append answer"))?;
+            Err(AppendError::Conflict { log_id, hint: None })
         }
-        Ok(Status::HigherVote) => Err(StreamAppendError::HigherVote(vote_from_pb(response.vote)?)),
+        Ok(Status::HigherVote) => Err(AppendError::HigherVote(vote_from_pb(response.vote)?)),
         Err(_) => return Err(MalformedError("append answer")),
     })
 }
@@ -230,18 +229,20 @@ pub(super) fn vote_request_to_pb(
         target: Some(target),
         vote: Some(vote_to_pb(&request.vote)),
         last: request.last_log_id.as_ref().map(log_id_to_pb),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
         pre_vote,
     }
 }
 
+/// A transfer overrides the lease of whichever leader `own_vote` names: no read relies on a lease.
 pub(super) fn vote_request_from_pb(
     request: pb::VoteRequest,
+    own_vote: Option<Vote>,
 ) -> Result<VoteRequest<Types>, MalformedError> {
     Ok(VoteRequest {
         vote: vote_from_pb(request.vote)?,
         last_log_id: log_id_from_pb_option(request.last)?,
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer_from: own_vote.filter(|_| request.leadership_transfer),
     })
 }
 
@@ -324,7 +325,7 @@ mod tests {
                 assert!(append_from_pb(request.clone()).is_err(), "{request:?}");
             }
             let request = pb::VoteRequest { vote: vote(1), last: id(1, end), ..Default::default() };
-            assert!(vote_request_from_pb(request).is_err());
+            assert!(vote_request_from_pb(request, None).is_err());
             let response = pb::VoteResponse { vote: vote(end), ..Default::default() };
             assert!(vote_response_from_pb(response).is_err());
             let response = pb::AppendEntriesResponse { log_id: id(1, end), ..Default::default() };

@@ -119,17 +119,17 @@ pub struct Voters {
 }
 
 impl Voters {
-    /// Whether a majority of each set agrees. Only the first set counts if `index` is `None` or
-    /// precedes the membership entry.
+    /// Whether a majority of each set agrees.
+    ///
+    /// If `index` is `None` or precedes the membership entry, the previous voters may have decided.
+    /// Their majority overlaps each majority of the first set, so it is at least half of that set.
     pub fn has_majority(&self, index: Option<u64>, agrees: impl Fn(u64) -> bool) -> bool {
-        let set_count = match index {
-            Some(index) if index >= self.since => self.sets.len(),
-            _ => 1,
-        };
-        self.sets.iter().take(set_count).all(|set| {
-            let agreeing = set.iter().filter(|voter| agrees(**voter)).count();
-            agreeing * 2 > set.len() || set.is_empty()
-        })
+        let twice = |set: &BTreeSet<u64>| 2 * set.iter().filter(|voter| agrees(**voter)).count();
+        if index.is_some_and(|index| index >= self.since) {
+            self.sets.iter().all(|set| twice(set) > set.len() || set.is_empty())
+        } else {
+            self.sets.first().is_none_or(|set| twice(set) >= set.len())
+        }
     }
 
     /// The union of the sets.

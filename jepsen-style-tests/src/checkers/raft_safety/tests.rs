@@ -249,6 +249,13 @@ fn a_joint_configuration_needs_a_majority_of_both_sets() {
 }
 
 #[test]
+fn an_entry_before_the_addition_of_a_voter_needs_only_a_majority_of_the_previous_voters() {
+    let voters = Voters { sets: vec![BTreeSet::from([1, 2, 3, 4])], since: 3 };
+    let holds = |index, holders| voters.has_majority(Some(index), |voter| voter <= holders);
+    assert_eq!([holds(2, 1), holds(2, 2), holds(3, 2), holds(3, 3)], [false, true, false, true]);
+}
+
+#[test]
 fn two_committed_entries_at_one_index_are_a_violation() {
     let mut fixture = Fixture::new();
     fixture.elect(2, 2, &[2, 3]);

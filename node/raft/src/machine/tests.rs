@@ -132,6 +132,7 @@ async fn a_replica_without_the_snapshot_that_openraft_must_have_does_not_open_an
 
     let engine: Arc<dyn Engine> = Arc::new(memory);
     let open_in_openraft = async |log: Arc<GroupLog>, mut machine: Machine| {
+        machine.state().apply_blank(position(&log_id(1, 2)));
         let mut store = LogStore(log);
         let mut opening = StorageHelper::new(&mut store, &mut machine).with_id(1);
         opening.get_initial_state().await.map(drop).expect_err("it lacks a snapshot").to_string()

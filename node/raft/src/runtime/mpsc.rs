@@ -1,11 +1,13 @@
 //! openraft's queues: tokio's, with boxed messages. tokio allocates room for 32 messages at a time
 //! and keeps it, and a replica has four queues of messages of up to some hundred bytes.
 
+use std::ops::RangeInclusive;
+
 use futures::TryFutureExt as _;
 use openraft_rt::{
     Mpsc, MpscReceiver, MpscSender, MpscWeakSender, OptionalSend, SendError, TryRecvError,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 pub struct BoxedMpsc;
 
@@ -19,6 +21,10 @@ impl Mpsc for BoxedMpsc {
     type Sender<T: OptionalSend> = Sender<mpsc::Sender<Box<T>>>;
     type Receiver<T: OptionalSend> = Receiver<T>;
     type WeakSender<T: OptionalSend> = Sender<mpsc::WeakSender<Box<T>>>;
+
+    fn buffer_size_range() -> RangeInclusive<usize> {
+        1..=Semaphore::MAX_PERMITS
+    }
 
     fn channel<T: OptionalSend>(buffer: usize) -> (Self::Sender<T>, Receiver<T>) {
         let (sender, receiver) = mpsc::channel(buffer);
