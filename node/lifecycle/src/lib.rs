@@ -31,7 +31,7 @@ use tokio::sync::Notify;
 use self::cleaning::Cleaning;
 use self::erasures::Hiding;
 pub use self::report::IntegritySurvey;
-use self::scrubs::{BackgroundScrubs, Verifications};
+use self::scrubs::{BackgroundScrubs, Retry, Verifications};
 use self::sweeps::Sweeps;
 use node_cluster::ReplicaHost;
 use node_partition::PassKind;
@@ -91,7 +91,8 @@ async fn start_jobs(lifecycle: Arc<Lifecycle>) {
     lifecycle.host.jobs().start(Cleaning::new(&lifecycle, PassKind::Seal));
     lifecycle.host.jobs().start(Hiding::new(&lifecycle));
     lifecycle.host.jobs().start(Sweeps::new(&lifecycle));
-    lifecycle.host.jobs().start(BackgroundScrubs { lifecycle: lifecycle.clone() });
+    let scrubs = BackgroundScrubs { lifecycle: lifecycle.clone(), retry: Retry::default() };
+    lifecycle.host.jobs().start(scrubs);
     lifecycle.host.jobs().start(Verifications { lifecycle: lifecycle.clone() });
 }
 

@@ -1,11 +1,13 @@
-//! Schedules scrubs: of all replicas in the background, and of one topic's when somebody asks.
+//! Schedules scrubs: of all replicas in the background, of damaged ones until they are repaired,
+//! and of one topic's when somebody asks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use node_core::cluster_report::group_name;
 use node_core::ids::GroupId;
 use quipu_proto::v1;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::replica_scrub::{ReplicaScrub, ScrubError};
 use super::store;
@@ -16,6 +18,32 @@ use node_runtime::limits;
 
 pub(super) struct BackgroundScrubs {
     pub(super) lifecycle: Arc<Lifecycle>,
+    pub(super) retry: Retry,
+}
+
+/// When the damaged replicas are scrubbed again: the other replicas may only have been down.
+#[derive(Default)]
+pub(super) struct Retry {
+    /// `None` while nothing is damaged.
+    waiting: Option<(Instant, Duration)>,
+}
+
+/// The replicas that a scrub reads.
+enum Scope {
+    Topic(String),
+    /// All from this group on.
+    From(GroupId),
+    Damaged,
+}
+
+impl Retry {
+    /// The wait doubles with each retry, because a retry reads the whole replica.
+    fn is_due(&mut self, has_damage: bool, now: Instant) -> bool {
+        let (since, wait) = self.waiting.unwrap_or((now, limits::SCRUB_RETRY));
+        let is_due = has_damage && now - since >= wait;
+        self.waiting = has_damage.then_some(if is_due { (now, wait * 2) } else { (since, wait) });
+        is_due
+    }
 }
 
 /// Scrubs the topics that `quipu verify` has queued.
@@ -34,16 +62,19 @@ impl Job for BackgroundScrubs {
 
     async fn tick(&mut self) -> Tick {
         let lifecycle = &self.lifecycle;
-        lifecycle.host.metrics().repair.damaged_replicas.set(lifecycle.damage().len());
+        let damaged = lifecycle.damage().len();
+        lifecycle.host.metrics().repair.damaged_replicas.set(damaged);
         let is_wanted = std::mem::take(&mut lifecycle.state.lock().wants_scrub);
         let stored = lifecycle.state.lock().stored;
         let elapsed_ms = stored.elapsed_ms(stored.scrubbed_ms, lifecycle.host.clock().now_ms());
         if is_wanted || elapsed_ms >= lifecycle.host.metadata().settings().scrub_interval_ms() {
-            Box::pin(scrub(lifecycle, None, GroupId(stored.scrub_group))).await;
+            Box::pin(scrub(lifecycle, Scope::From(GroupId(stored.scrub_group)))).await;
             store(lifecycle, |stored| {
                 stored.scrubbed_ms = Some(lifecycle.host.clock().now_ms());
                 stored.scrub_group = 0;
             });
+        } else if self.retry.is_due(damaged > 0, Instant::now()) {
+            Box::pin(scrub(lifecycle, Scope::Damaged)).await;
         }
         Ok(())
     }
@@ -67,7 +98,7 @@ impl Job for Verifications {
 
     async fn tick(&mut self) -> Tick {
         while let Some(topic) = self.next_topic() {
-            Box::pin(scrub(&self.lifecycle, Some(topic), GroupId(0))).await;
+            Box::pin(scrub(&self.lifecycle, Scope::Topic(topic))).await;
         }
         Ok(())
     }
@@ -81,20 +112,23 @@ impl Job for Verifications {
     }
 }
 
-/// Scrubs the replicas of a topic, or without one all replicas from the group `first` on.
-async fn scrub(lifecycle: &Arc<Lifecycle>, topic: Option<String>, first: GroupId) {
+async fn scrub(lifecycle: &Arc<Lifecycle>, scope: Scope) {
     let mut replicas = lifecycle.host.registry().local_replicas();
-    replicas.retain(|replica| match (&replica.kind, &topic) {
-        (ReplicaKind::Partition { topic: own, .. }, Some(topic)) => own.as_str() == topic,
-        _ => topic.is_none() && replica.group >= first,
+    replicas.retain(|replica| match &scope {
+        Scope::Topic(name) => {
+            matches!(&replica.kind, ReplicaKind::Partition { topic, .. } if topic.as_str() == name)
+        }
+        Scope::From(first) => replica.group >= *first,
+        Scope::Damaged => lifecycle.state.lock().damage.contains_key(&replica.group),
     });
+    let topic = if let Scope::Topic(name) = &scope { Some(name.clone()) } else { None };
     let partitions =
         replicas.iter().filter_map(|replica| lifecycle.host.registry().partition(replica.group));
     let bytes_total = partitions.map(|partition| partition.view().local_bytes()).sum();
     lifecycle
         .update_scrub(&topic, |scrub| *scrub = v1::Scrub { bytes_total, ..v1::Scrub::default() });
     for replica in replicas {
-        if topic.is_none() {
+        if let Scope::From(_) = scope {
             store(lifecycle, |stored| stored.scrub_group = replica.group.0);
         }
         let before = lifecycle.host.findings.repaired_in(replica.group);
@@ -142,4 +176,16 @@ async fn scrub_group(
         lifecycle.host.opening().replace_damaged(&replica, error.into()).await;
     }
     Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_for_a_retry_doubles_until_nothing_is_damaged() {
+        let (mut retry, start) = (Retry::default(), Instant::now());
+        let is_due = |step: &u32| retry.is_due(*step != 15, start + limits::SCRUB_RETRY * *step);
+        assert_eq!(Vec::from_iter((0..20).filter(is_due)), [1, 3, 7, 17, 19]);
+    }
 }

@@ -63,3 +63,5 @@ pub const FINDINGS_WAITING_MAX: usize = 10_000;
 pub const REPAIR_MENTIONED: Duration = Duration::from_secs(24 * 60 * 60);
 /// A scrub leaves a replica after this many entries that it could not repair.
 pub const SCRUB_FAILURES_MAX: usize = 3;
+/// The first wait before a replica that a scrub could not repair is scrubbed again.
+pub const SCRUB_RETRY: Duration = Duration::from_secs(5);

@@ -160,3 +160,22 @@ async fn a_scrub_repairs_a_block_and_an_altered_entry_and_replaces_a_replica_wit
     assert_eq!(read_all(node, "t", 0, 0).await, ["paid 10", "paid 20", "paid 30"]);
     assert!(node.cluster_node().lifecycle().damage().is_empty());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_that_a_scrub_finds_while_the_other_replicas_are_down_is_repaired_after_them() {
+    let mut cluster = Cluster::start().await;
+    cluster.prove(None).await;
+    let others: Vec<u16> = cluster.nodes[1..].iter().map(TestNode::port).collect();
+    futures::future::join_all(cluster.nodes.drain(1..).map(TestNode::stop)).await;
+    let (disk, block) = (&cluster.disks[0], table(&cluster.disks[0]).data(1));
+    let intact = disk.get(Space::Log, &block).unwrap();
+    assert!(disk.damage(Space::Log, &block, Damage::FlipBit { bit: 77 }));
+    assert_eq!(cluster.verify(0).await.failures.len(), 1);
+
+    for ((label, port), disk) in (2..).zip(others).zip(&cluster.disks[1..]) {
+        cluster.nodes.push(start_on(label, port, simulated_disk(disk), &[]).await);
+    }
+    let node = cluster.nodes[0].cluster_node();
+    until("the repair", async || node.lifecycle().damage().is_empty().then_some(())).await;
+    assert_eq!(disk.get(Space::Log, &block).unwrap(), intact);
+}
