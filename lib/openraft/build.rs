@@ -27,11 +27,7 @@ const CHANGES: [(&str, &str, &str); 7] = [
     ),
     // Committed entries are read while they are applied, not all at once.
     ("core/sm/worker.rs", "self.worker_loop(reader, commands)", "self.run(reader, commands)"),
-    (
-        "core/sm/worker.rs",
-        "mod intake;",
-        r#"mod intake; include!(concat!(env!("CARGO_MANIFEST_DIR"), "/src/worker.rs"));"#,
-    ),
+    ("core/sm/worker.rs", "mod intake;", "mod intake; mod streaming;"),
     // A snapshot also replaces a shorter log that ends in a later term.
     (
         "engine/handler/following_handler/mod.rs",
@@ -48,6 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     )?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     copy(&source.join("src"), &out)?;
+    fs::write(out.join("core/sm/worker/streaming.rs"), include_str!("src/worker.rs"))?;
     for (file, old, new) in CHANGES {
         let text = fs::read_to_string(out.join(file))?;
         if text.matches(old).count() != 1 {

@@ -1,9 +1,11 @@
-// `build.rs` includes this in openraft's `core::sm::worker`, in place of a loop that reads all
-// committed entries into memory before it applies the first.
+//! The loop of the state machine's task. `build.rs` adds it to openraft's `core::sm::worker`, whose
+//! own loop reads all committed entries into memory before it applies the first.
+
+use super::*;
 
 impl<C: RaftTypeConfig, SM: RaftStateMachine<C>> Worker<C, SM> {
     /// Runs the core's commands one after another. The log decides how far it reads ahead.
-    async fn run(
+    pub(super) async fn run(
         mut self,
         mut log: impl RaftLogReader<C>,
         mut commands: CommandReceiver<C, SM>,

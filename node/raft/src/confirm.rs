@@ -110,7 +110,7 @@ impl Confirmer {
     fn others(&self, claim: &Claim) -> Vec<u64> {
         let own = self.network.replica.0;
         let mut others: Vec<u64> =
-            claim.members.voter_ids().filter(|voter| *voter != own).collect();
+            claim.members.membership().voter_ids().filter(|voter| *voter != own).collect();
         let slow_voters = self.slow_voters.lock();
         others.sort_by_key(|voter| slow_voters.contains(voter));
         others
@@ -126,7 +126,7 @@ impl Confirmer {
     }
 }
 
-/// Whether `replicas` is a majority of every configuration in `configs` (several in joint consensus).
+/// Whether `replicas` is a majority of each of `configs`; joint consensus has several.
 pub(super) fn is_majority(configs: &[BTreeSet<u64>], replicas: &BTreeSet<u64>) -> bool {
     configs.iter().all(|config| config.intersection(replicas).count() > config.len() / 2)
 }

@@ -353,6 +353,9 @@ impl RaftGroup {
     pub fn summary(&self) -> RaftSummary {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
+        // Not `voter_ids`, which allocates.
+        let mut voters = metrics.membership_config.get_joint_config().iter().flatten();
+        let first_voter = voters.next();
         RaftSummary {
             role: role_of(&metrics),
             term: metrics.current_term,
@@ -362,7 +365,7 @@ impl RaftGroup {
                 .local_committed
                 .is_some_and(|id| term_of(&id) == metrics.current_term),
             quorum_age: metrics.last_quorum_acked.map(|at| at.elapsed()),
-            sole_voter: metrics.membership_config.voter_ids().nth(1).is_none(),
+            sole_voter: voters.all(|voter| Some(voter) == first_voter),
         }
     }
 
