@@ -2,10 +2,11 @@
 //! with fake followers. Many of these tests cover a change of `lib/openraft/build.rs`.
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use node_runtime::limits;
 use node_runtime::metrics::Metrics;
 use node_runtime::run_queue::RunQueue;
-use node_storage::entry::EntryKind;
+use node_storage::entry::{EntryKind, StoredEntry};
 use node_storage::log_writer::{LogWriter, SyncDelay};
 use node_storage::memory::MemoryEngine;
 use node_storage::{Durability, Engine, Space, WriteBatch, keys};
@@ -15,7 +16,7 @@ use uuid::Uuid;
 
 use super::*;
 use crate::bare_machine::BareMachine;
-use crate::harness::NoReplicas;
+use crate::log_store::EntrySource;
 use crate::open::{GroupContext, OpenLog, RaftTiming, open_group, open_log};
 use crate::peer::Peers;
 use crate::peer::followers::{Follower, InProcessNetwork};
@@ -28,6 +29,15 @@ const CANDIDATE: u64 = 3;
 const TIMING: RaftTiming =
     RaftTiming { election: Duration::from_secs(1), heartbeat: Duration::from_millis(100) };
 
+/// Never answers a request for a damaged entry.
+struct HungReplicas;
+
+impl EntrySource for HungReplicas {
+    fn fetch(&self, _: GroupId, _: u64, _: Option<u64>) -> BoxFuture<'static, Option<StoredEntry>> {
+        Box::pin(std::future::pending())
+    }
+}
+
 /// Opens the first of three replicas.
 async fn first_replica(disk: &MemoryEngine, others: [Follower; 2]) -> Arc<RaftGroup> {
     let engine: Arc<dyn Engine> = Arc::new(disk.clone());
@@ -37,7 +47,7 @@ async fn first_replica(disk: &MemoryEngine, others: [Follower; 2]) -> Arc<RaftGr
         engine: engine.clone(),
         writer: LogWriter::on_task(engine.clone(), SyncDelay::fixed(Duration::from_millis(1))),
         peers: Arc::new(Peers::new(Arc::new(InProcessNetwork(others)), run_queue.clone())),
-        repair: Arc::new(NoReplicas),
+        repair: Arc::new(HungReplicas),
         metrics: Arc::new(Metrics::new()),
         timing: TIMING,
         entries_kept: 0,
