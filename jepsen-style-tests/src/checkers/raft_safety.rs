@@ -60,6 +60,8 @@ struct Replica {
     vote: Option<Vote>,
     vote_damaged: bool,
     live: Option<LiveReplica>,
+    /// The voters that it had before those of `live`.
+    previous_voters: Option<Voters>,
 }
 
 impl RaftSafety {
@@ -137,6 +139,9 @@ impl Group {
         };
         let replica = probe.replica;
         if live.role == RaftRole::Leader {
+            if !self.leaders.contains_key(&live.term) {
+                self.check_election(group, replica, live)?;
+            }
             let leader = *self.leaders.entry(live.term).or_insert(replica);
             if leader != replica {
                 let term = live.term;
@@ -168,8 +173,36 @@ impl Group {
                 )?;
             }
         }
-        self.replica(probe).live = Some(live.clone());
+        let known = self.replica(probe);
+        if let Some(before) = known.live.replace(live.clone())
+            && before.voters != live.voters
+            && !before.voters.all().is_empty()
+        {
+            known.previous_voters = Some(before.voters);
+        }
         Ok(())
+    }
+
+    /// Checks the leader of a new term. It may have changed the voters since the last probe.
+    fn check_election(
+        &self,
+        group: u32,
+        leader: u64,
+        live: &LiveReplica,
+    ) -> Result<(), RaftViolation> {
+        let term = live.term;
+        let mine = Vote { term, replica: leader, committed: false };
+        let elects = |voter: u64| match self.replicas.get(&voter) {
+            // The voter was never probed, so assume that it voted.
+            None => true,
+            Some(replica) if replica.deleted || replica.vote_damaged => true,
+            Some(replica) => replica.vote.is_some_and(|vote| vote.term > term || vote.is_for(mine)),
+        };
+        let before = self.replicas.get(&leader).and_then(|replica| replica.live.as_ref());
+        // A replica has no voters until it gets its first entry.
+        let before = before.filter(|it| !it.voters.all().is_empty());
+        let is_elected = before.into_iter().chain([live]).any(|it| it.voters.has_majority(elects));
+        is_elected.ok_or(RaftViolation::ElectedWithoutMajority { group, leader, term })
     }
 
     fn replica(&mut self, probe: &RaftProbe) -> &mut Replica {
@@ -181,19 +214,6 @@ impl Group {
             return Ok(());
         };
         let leader = probe.replica;
-        let mine = Vote { term: live.term, replica: leader, committed: false };
-        let elects = |voter: u64| match self.replicas.get(&voter) {
-            // The voter was never probed, so assume that it voted.
-            None => true,
-            Some(replica) if replica.deleted || replica.vote_damaged => true,
-            Some(replica) => {
-                replica.vote.is_some_and(|vote| vote.term > mine.term || vote.is_for(mine))
-            }
-        };
-        if !live.voters.has_majority(None, elects) {
-            let term = live.term;
-            return Err(RaftViolation::ElectedWithoutMajority { group, leader, term });
-        }
         self.entry_history.is_complete(group, leader, live.term, live.last_index)?;
         let Some(committed) = live.committed else { return Ok(()) };
         if committed.index < self.seen_durable_end {
@@ -210,7 +230,10 @@ impl Group {
                 None => committed.index < replica.log_end,
             },
         };
-        if !live.voters.has_majority(Some(committed.index), holds) {
+        // The previous voters may have committed an entry that precedes the membership entry.
+        let previous = self.replicas.get(&leader).and_then(|it| it.previous_voters.as_ref());
+        let previous = previous.filter(|_| committed.index < live.voters.since);
+        if !previous.into_iter().chain([&live.voters]).any(|it| it.has_majority(holds)) {
             let voters = live.voters.all();
             let missing = voters.into_iter().filter(|voter| !holds(*voter)).collect();
             return Err(RaftViolation::CommitNotDurable { group, leader, committed, missing });

@@ -120,16 +120,9 @@ pub struct Voters {
 
 impl Voters {
     /// Whether a majority of each set agrees.
-    ///
-    /// If `index` is `None` or precedes the membership entry, the previous voters may have decided.
-    /// Their majority overlaps each majority of the first set, so it is at least half of that set.
-    pub fn has_majority(&self, index: Option<u64>, agrees: impl Fn(u64) -> bool) -> bool {
-        let twice = |set: &BTreeSet<u64>| 2 * set.iter().filter(|voter| agrees(**voter)).count();
-        if index.is_some_and(|index| index >= self.since) {
-            self.sets.iter().all(|set| twice(set) > set.len() || set.is_empty())
-        } else {
-            self.sets.first().is_none_or(|set| twice(set) >= set.len())
-        }
+    pub fn has_majority(&self, agrees: impl Fn(u64) -> bool) -> bool {
+        let count = |set: &BTreeSet<u64>| set.iter().filter(|voter| agrees(**voter)).count();
+        self.sets.iter().all(|set| 2 * count(set) > set.len() || set.is_empty())
     }
 
     /// The union of the sets.

@@ -249,10 +249,37 @@ fn a_joint_configuration_needs_a_majority_of_both_sets() {
 }
 
 #[test]
-fn an_entry_before_the_addition_of_a_voter_needs_only_a_majority_of_the_previous_voters() {
-    let voters = Voters { sets: vec![BTreeSet::from([1, 2, 3, 4])], since: 3 };
-    let holds = |index, holders| voters.has_majority(Some(index), |voter| voter <= holders);
-    assert_eq!([holds(2, 1), holds(2, 2), holds(3, 2), holds(3, 3)], [false, true, false, true]);
+fn an_entry_needs_a_majority_of_the_previous_voters_only_before_the_membership_entry() {
+    let is_durable = |[previous, next]: [&[u64]; 2], since, holders: &[usize]| {
+        let mut fixture = Fixture::new();
+        let voters =
+            |set: &[u64], since| Voters { sets: vec![set.iter().copied().collect()], since };
+        fixture.live(1).voters = voters(previous, 1);
+        assert_eq!(fixture.observe(), Ok(()));
+        fixture.live(1).voters = voters(next, since);
+        holders.iter().for_each(|replica| fixture.write(*replica, id(1, 2), 12));
+        fixture.live(1).committed = Some(id(1, 2));
+        fixture.observe().is_ok()
+    };
+    let (two, three) = (&[1, 2][..], &[1, 2, 3][..]);
+    assert!(is_durable([three, two], 3, &[1, 3]));
+    assert!(!is_durable([three, two], 2, &[1, 3]));
+    assert!(!is_durable([three, two], 3, &[1]), "half of the new voters is not enough");
+    assert!(!is_durable([two, three], 3, &[1]));
+}
+
+#[test]
+fn half_of_the_voters_elect_no_leader_unless_it_has_changed_the_voters_since() {
+    let is_elected = |is_changed_before| {
+        let mut fixture = Fixture::new();
+        fixture.live(2).voters = Voters { sets: vec![BTreeSet::from([1, 2])], since: 1 };
+        if is_changed_before {
+            assert_eq!(fixture.observe(), Ok(()));
+        }
+        fixture.elect(2, 2, &[2, 3]);
+        fixture.observe().is_ok()
+    };
+    assert_eq!([true, false].map(is_elected), [false, true]);
 }
 
 #[test]
