@@ -1,6 +1,7 @@
 //! Schedules scrubs: of all replicas in the background, of damaged ones until they are repaired,
 //! and of one topic's when somebody asks.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,8 +25,8 @@ pub(super) struct BackgroundScrubs {
 /// When the damaged replicas are scrubbed again: the other replicas may only have been down.
 #[derive(Default)]
 pub(super) struct Retry {
-    /// `None` while nothing is damaged.
-    waiting: Option<(Instant, Duration)>,
+    /// Since when each damaged replica waits, and for how long.
+    waiting: BTreeMap<GroupId, (Instant, Duration)>,
 }
 
 /// The replicas that a scrub reads.
@@ -33,16 +34,22 @@ enum Scope {
     Topic(String),
     /// All from this group on.
     From(GroupId),
-    Damaged,
+    Groups(BTreeSet<GroupId>),
 }
 
 impl Retry {
-    /// The wait doubles with each retry, because a retry reads the whole replica.
-    fn is_due(&mut self, has_damage: bool, now: Instant) -> bool {
-        let (since, wait) = self.waiting.unwrap_or((now, limits::SCRUB_RETRY));
-        let is_due = has_damage && now - since >= wait;
-        self.waiting = has_damage.then_some(if is_due { (now, wait * 2) } else { (since, wait) });
-        is_due
+    /// A replica's wait doubles with each retry, because a retry reads all of it.
+    fn due(&mut self, mut damaged: BTreeSet<GroupId>, now: Instant) -> BTreeSet<GroupId> {
+        self.waiting.retain(|group, _| damaged.contains(group));
+        damaged.retain(|group| {
+            let (since, wait) = self.waiting.entry(*group).or_insert((now, limits::SCRUB_RETRY));
+            let is_due = now - *since >= *wait;
+            if is_due {
+                (*since, *wait) = (now, *wait * 2);
+            }
+            is_due
+        });
+        damaged
     }
 }
 
@@ -73,8 +80,12 @@ impl Job for BackgroundScrubs {
                 stored.scrubbed_ms = Some(lifecycle.host.clock().now_ms());
                 stored.scrub_group = 0;
             });
-        } else if self.retry.is_due(damaged > 0, Instant::now()) {
-            Box::pin(scrub(lifecycle, Scope::Damaged)).await;
+        } else {
+            let damaged = lifecycle.state.lock().damage.keys().copied().collect();
+            let due = self.retry.due(damaged, Instant::now());
+            if !due.is_empty() {
+                Box::pin(scrub(lifecycle, Scope::Groups(due))).await;
+            }
         }
         Ok(())
     }
@@ -119,7 +130,7 @@ async fn scrub(lifecycle: &Arc<Lifecycle>, scope: Scope) {
             matches!(&replica.kind, ReplicaKind::Partition { topic, .. } if topic.as_str() == name)
         }
         Scope::From(first) => replica.group >= *first,
-        Scope::Damaged => lifecycle.state.lock().damage.contains_key(&replica.group),
+        Scope::Groups(groups) => groups.contains(&replica.group),
     });
     let topic = if let Scope::Topic(name) = &scope { Some(name.clone()) } else { None };
     let partitions =
@@ -183,9 +194,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wait_for_a_retry_doubles_until_nothing_is_damaged() {
+    fn the_wait_of_each_replica_doubles_until_it_is_repaired() {
         let (mut retry, start) = (Retry::default(), Instant::now());
-        let is_due = |step: &u32| retry.is_due(*step != 15, start + limits::SCRUB_RETRY * *step);
-        assert_eq!(Vec::from_iter((0..20).filter(is_due)), [1, 3, 7, 17, 19]);
+        let mut retries = [Vec::new(), Vec::new()];
+        for step in 0..20 {
+            let damaged = [(step != 15).then_some(GroupId(0)), (step >= 9).then_some(GroupId(1))];
+            let now = start + limits::SCRUB_RETRY * step;
+            for group in retry.due(damaged.into_iter().flatten().collect(), now) {
+                retries[group.0 as usize].push(step);
+            }
+        }
+        assert_eq!(retries, [vec![1, 3, 7, 17, 19], vec![10, 12, 16]]);
     }
 }
