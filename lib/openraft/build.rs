@@ -8,7 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each has a file, a text that is there once, and its replacement.
-const CHANGES: [(&str, &str, &str); 7] = [
+const CHANGES: [(&str, &str, &str); 8] = [
     // A write or a change of members needs no lease.
     ("core/raft_core.rs", "if !lh.is_lease_valid() {", "if false {"),
     // No read relies on a lease, so a restarted follower votes at once.
@@ -16,6 +16,12 @@ const CHANGES: [(&str, &str, &str); 7] = [
         "engine/engine_impl.rs",
         "self.state.vote.touch(C::now(), self.config.timer_config.leader_lease);",
         "",
+    ),
+    // For the same reason, a transfer overrides the lease of any leader.
+    (
+        "engine/engine_impl.rs",
+        "req.leadership_transfer_from.as_ref() == Some(self.state.vote_ref())",
+        "req.leadership_transfer_from.is_some()",
     ),
     // An append does not change the server metrics, which would wake their watchers.
     ("core/raft_core.rs", "st.last_leader_contact().map(SerdeInstant::new)", "None"),

@@ -311,7 +311,7 @@ impl RaftNetworkV2<Types> for Route {
     }
 
     fn backoff(&self) -> Option<Backoff> {
-        // `Progress::back_off` does the waiting: openraft's comes after it has read the entries.
+        // `Progress::back_off` does the waiting, because it knows when a node is down.
         Some(Backoff::new(std::iter::repeat(Duration::from_millis(1))))
     }
 }

@@ -69,7 +69,7 @@ impl RaftGroup {
         request: pb::VoteRequest,
     ) -> Result<pb::VoteResponse, ServeError> {
         let pre_vote = request.pre_vote;
-        let request = wire::vote_request_from_pb(request, self.log().vote())?;
+        let request = wire::vote_request_from_pb(request)?;
         let theirs = request.last_log_id;
         let term = request.vote.leader_id.term;
         let response = if pre_vote {
@@ -161,8 +161,6 @@ impl RaftGroup {
 
     /// Whether the snapshot's sender is this replica's leader and the log already has its last
     /// entry. Such a snapshot is late, and the log is kept (Raft paper, figure 13, step 6).
-    /// openraft would move its stored position back to the snapshot's end, which panics in its
-    /// debug builds.
     async fn already_has_snapshot(&self, vote: &Vote, last: LogId) -> bool {
         let leads = self.raft().metrics().borrow_watched().vote == *vote;
         leads && self.log().read_one(last.index()).await.is_ok_and(|entry| entry.log_id == last)

@@ -234,15 +234,15 @@ pub(super) fn vote_request_to_pb(
     }
 }
 
-/// A transfer overrides the lease of whichever leader `own_vote` names: no read relies on a lease.
+/// The request does not say who has transferred the leadership, and our openraft does not ask.
 pub(super) fn vote_request_from_pb(
     request: pb::VoteRequest,
-    own_vote: Option<Vote>,
 ) -> Result<VoteRequest<Types>, MalformedError> {
+    let vote = vote_from_pb(request.vote)?;
     Ok(VoteRequest {
-        vote: vote_from_pb(request.vote)?,
+        vote,
         last_log_id: log_id_from_pb_option(request.last)?,
-        leadership_transfer_from: own_vote.filter(|_| request.leadership_transfer),
+        leadership_transfer_from: request.leadership_transfer.then_some(vote),
     })
 }
 
@@ -325,7 +325,7 @@ mod tests {
                 assert!(append_from_pb(request.clone()).is_err(), "{request:?}");
             }
             let request = pb::VoteRequest { vote: vote(1), last: id(1, end), ..Default::default() };
-            assert!(vote_request_from_pb(request, None).is_err());
+            assert!(vote_request_from_pb(request).is_err());
             let response = pb::VoteResponse { vote: vote(end), ..Default::default() };
             assert!(vote_response_from_pb(response).is_err());
             let response = pb::AppendEntriesResponse { log_id: id(1, end), ..Default::default() };
