@@ -110,6 +110,27 @@ def test_a_seek_handles_a_letter_whose_event_is_gone(cluster, connect, removal):
     assert letters(cluster, topic) == []
 
 
+def test_a_handler_begins_only_when_the_turns_of_its_letters_are_stored(cluster, connect):
+    client, topic = connect(), cluster.topic(1)
+    append(cluster, topic, a=[1, 2])
+    fail(cluster, topic, "1")
+    cluster.quipu("group", "seek", topic, "--to", "earliest", "--topic", topic)
+    cluster.quipu("topic", "set", f"{topic}.dead-letters", "max.message.bytes=1")
+    own = {"name": topic, "id": cluster.call("GET", f"topics/{topic}")["id"]}
+
+    def begin(position):
+        body = {"topic": own, "partitions": [{"partition": 0, "position": position}]}
+        return cluster.send("POST", f"groups/{topic}/handler/begin", body)
+
+    assert begin(2).status == 200
+    assert begin(0).json()["code"] == "TIMED_OUT"
+    with ThreadPoolExecutor() as threads:
+        handled = threads.submit(client.process, topic, 2, [], group=topic)
+        time.sleep(2)
+        cluster.quipu("topic", "set", f"{topic}.dead-letters", "max.message.bytes=1MiB")
+        assert data(handled.result()) == [1, 2]
+
+
 @pytest.mark.parametrize(
     "program", ["python", "javascript", "command", pytest.param("java", marks=pytest.mark.java)]
 )

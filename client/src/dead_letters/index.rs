@@ -315,15 +315,17 @@ impl Index {
         (self.count(DeadLetterStatus::Failed), waiting)
     }
 
-    /// Marks that a member begins to work on partitions, at these offsets.
-    pub async fn begin(&self, starts: &[(TopicPartition, u64)]) -> Vec<Begun> {
+    /// Marks that a member begins to work on partitions, at these offsets. A partition gets `None`
+    /// if the mark that gives its failed letters a turn is not stored. The member must then begin
+    /// again before it commits a later offset.
+    pub async fn begin(&self, starts: &[(TopicPartition, u64)]) -> Vec<Option<Begun>> {
         let begun = |(partition, offset): &(TopicPartition, u64)| {
             let offsets = Vec::from_iter(self.known().marks.offsets(partition));
             let crashes = offsets.into_iter().map(|it| (it, self.crashes(partition, it)));
             let is_stuck = self.mark(&MarkKey(partition.clone(), None)) == Some(*offset);
             Begun { is_stuck, crashes: crashes.filter(|(_, count)| *count > 0).collect() }
         };
-        let begun = starts.iter().map(begun).collect();
+        let begun = Vec::from_iter(starts.iter().map(begun));
         let turns_from = join_all(starts.iter().map(|(it, start)| self.turns_from(it, *start)));
         let mut records = Vec::new();
         for ((partition, start), turns_from) in starts.iter().zip(turns_from.await) {
@@ -334,8 +336,9 @@ impl Index {
             let lineage = known.lineages.get(&partition.topic);
             records.extend(lineage.map(|it| key.record(&it.topic_id, *start, turns_from)));
         }
-        self.append_marks(records).await;
-        begun
+        let is_stored = self.append_marks(records).await;
+        let may_commit = starts.iter().map(|(it, _)| is_stored || !self.known().has_turn_left(it));
+        may_commit.zip(begun).map(|(may_commit, begun)| may_commit.then_some(begun)).collect()
     }
 
     /// 0 if a member begins with a partition's first record, and earlier ones have letters.
@@ -349,12 +352,14 @@ impl Index {
         (start <= ends.log_start_offset && start < ends.high_watermark).then_some(0)
     }
 
-    /// Removes the marks of partitions in which the member has ended all calls.
+    /// Removes the marks of partitions in which the member has ended all calls. A mark that gives a
+    /// turn stays until that is taken.
     pub async fn end(&self, partitions: &[TopicPartition]) {
         let mut marks = Vec::new();
         for partition in partitions {
             let offsets = Vec::from_iter(self.known().marks.offsets(partition).map(Some));
-            let keys = offsets.into_iter().chain([None]).map(|it| MarkKey(partition.clone(), it));
+            let own = (!self.known().has_turn_left(partition)).then_some(None);
+            let keys = offsets.into_iter().chain(own).map(|it| MarkKey(partition.clone(), it));
             marks.extend(keys.map(|key| (key, None)));
         }
         self.write_marks(marks).await;
@@ -401,11 +406,14 @@ impl Index {
         self.append_marks(marks.into_iter().filter_map(record).collect()).await;
     }
 
-    async fn append_marks(&self, records: Vec<AppendRecord>) {
+    /// Returns whether they are stored.
+    async fn append_marks(&self, records: Vec<AppendRecord>) -> bool {
         let written = timeout(MARK_WITHIN, Box::pin(self.topic.write(records))).await;
-        if !matches!(written, Ok(Ok(()))) {
+        let is_stored = matches!(written, Ok(Ok(())));
+        if !is_stored {
             tracing::warn!(topic = self.topic.topic, ?written, "a crash may not be counted");
         }
+        is_stored
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {

@@ -184,6 +184,12 @@ impl Known {
         }
     }
 
+    /// Whether a failed letter has a turn left. Only the partition's mark tells that to others.
+    pub(super) fn has_turn_left(&self, partition: &TopicPartition) -> bool {
+        let mut entries = self.origins_in(partition).map(|(_, origin)| &self.by_origin[origin]);
+        entries.any(|it| it.has_turn && it.status == DeadLetterStatus::Failed && !self.is_lost(it))
+    }
+
     /// Whether a record before this offset has a letter.
     pub(super) fn has_before(&self, partition: &TopicPartition, offset: u64) -> bool {
         self.origins_in(partition).any(|(place, _)| place.offset < offset)
@@ -406,8 +412,9 @@ mod tests {
 
     #[test]
     fn a_failed_letter_whose_record_is_gone_gets_one_turn_when_a_member_begins_before_it() {
+        let partition = TopicPartition::new("t", 0);
         let begin = |known: &mut Known, start, turns_from| {
-            let mark = MarkKey(TopicPartition::new("t", 0), None).record("old", start, turns_from);
+            let mark = MarkKey(partition.clone(), None).record("old", start, turns_from);
             known.apply(&ConsumedRecord { key: mark.key, value: mark.value, ..record(2, "") });
         };
         let mut known = with_letters();
@@ -417,13 +424,16 @@ mod tests {
             begin(&mut known, start, turns_from);
             assert_eq!((next(&known, &[], 3), next(&known, &[3], 4)), (Next::Wait, Next::Record));
             assert_eq!(next(&known, &[9], 10), letter("t/0:3"));
+            assert!(known.has_turn_left(&partition));
             let failed = known.letter(record(3, "bad"), Failed);
             store(&mut known, 3, &failed);
+            assert!(!known.has_turn_left(&partition), "a waiting letter needs no turn");
             assert_eq!(next(&known, &[9], 10), Next::Store);
         }
         begin(&mut known, 0, None);
         known.set_lineage("t", Lineage::new("new", Vec::new()));
         assert_eq!(next(&known, &[], 10), Next::Wait, "a lost letter has no turn");
+        assert!(!known.has_turn_left(&partition));
     }
 
     #[test]

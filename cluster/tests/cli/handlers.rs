@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,13 +13,16 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::FutureExt as _;
 use futures::future::FusedFuture as _;
 use parking_lot::Mutex;
-use quipu_client::{Client, ClientConfig};
+use quipu_client::{
+    Client, ClientConfig, ConsumedRecord, GroupConfig, HandlerConfig, HandlerError,
+};
 use ring::hmac;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Runtime;
-use tokio::time::{Instant, sleep};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::integrity::until;
 use crate::local::{LocalCluster, free_port, words};
@@ -97,6 +101,35 @@ fn a_seek_handles_a_letter_whose_event_was_compacted_from_before_the_first_recor
     until(|| local.succeed(&words("read jobs -f %o"), "").trim() == "1");
     local.succeed(&words("group seek g --topic jobs --to earliest"), "");
     assert_eq!(local.succeed(&words(&format!("{consume} cat")), ""), "1\n2\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_letter_keeps_its_turn_if_a_member_stops_and_could_not_store_its_mark() {
+    let folder = tempfile::tempdir().unwrap();
+    let local = LocalCluster::start(folder.path());
+    let run = |command: &str| local.succeed(&words(command), "");
+    run("topic create jobs");
+    local.succeed(&words("append jobs -K :"), "a:1\n");
+    run("consume jobs -g g --idle-exit 3s --attempts 1 --exec false");
+    local.succeed(&words("append jobs -K :"), "b:2\n");
+    run("partition trim jobs 0 --before 1 --yes");
+    run("group seek g --topic jobs --to earliest");
+    run("topic set g.dead-letters max.message.bytes=1");
+
+    let client = Client::connect(ClientConfig::new([local.address()])).await.unwrap();
+    let mut member = client.group_consumer(GroupConfig::new("g", ["jobs"])).unwrap();
+    let calls = Semaphore::new(0);
+    let handle = |record: ConsumedRecord| {
+        calls.add_permits(1);
+        ready((record.offset == 1).ok_or(HandlerError::postponed(Duration::from_secs(600))))
+    };
+    let stop = timeout(Duration::from_secs(60), calls.acquire_many(2)).map(drop);
+    member.process_by_key(HandlerConfig::default(), stop, handle).boxed_local().await.unwrap();
+    member.leave().await;
+
+    run("topic set g.dead-letters max.message.bytes=1MiB");
+    run("consume jobs -g g --idle-exit 3s --exec true");
+    assert_eq!(letters(&local, "g"), [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -204,7 +204,9 @@ impl GroupConsumer {
         schedule.advance(|it| [position(it), self.commits.committed(it)]);
         let starts = schedule.unbegun();
         for ((partition, _), begun) in starts.iter().zip(schedule.index.begin(&starts).await) {
-            schedule.begin(partition, begun.is_stuck);
+            if let Some(begun) = begun {
+                schedule.begin(partition, begun.is_stuck);
+            }
         }
     }
 

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use futures::FutureExt as _;
 use node_gateway::{Handler, Step};
 use quipu_client::letter_index::{Backlog, Begun, Sequence, record_of_event};
-use quipu_client::{ConsumedRecord, DeadLetter, TopicPartition};
+use quipu_client::{ConsumedRecord, DeadLetter, ErrorCode, TopicPartition};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
@@ -19,6 +19,7 @@ use crate::extract::{GroupPath, Json, Path};
 use crate::outgoing::{Event, Key};
 use crate::problem::{Problem, Reply};
 use node_runtime::limits;
+use node_service::error::ApiError;
 
 /// A page of sequences ends with the key that reaches this size.
 const KEYS_BYTES: usize = 1 << 20;
@@ -182,7 +183,13 @@ pub(super) async fn begin_handling(
     let starts = positions(&handler, &partitions)?;
     let mut start = HandlerStart { stuck: Vec::new(), crashes: Vec::new() };
     for ((it, _), begun) in starts.iter().zip(handler.index.begin(&starts).boxed().await) {
-        let (partition, Begun { is_stuck, crashes }) = (it.partition, begun);
+        let (partition, Some(Begun { is_stuck, crashes })) = (it.partition, begun) else {
+            let message = format!(
+                "{}.dead-letters has not stored that its letters are to be handled again",
+                path.group
+            );
+            return Err(ApiError::new(ErrorCode::TimedOut, message).into());
+        };
         start.stuck.extend(is_stuck.then_some(partition));
         let counts = crashes.into_iter();
         start.crashes.extend(counts.map(|(offset, count)| EventCrashes {
