@@ -20,11 +20,12 @@ mod stopped;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::stream::BoxStream;
 use quipu_proto::v1;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use self::background::{BackgroundTasks, TaskResult};
 use self::commits::Commits;
@@ -41,6 +42,10 @@ pub use by_key::{AfterFailure, HandlerConfig, HandlerError, ProcessByKeyError};
 pub use config::{CommitMode, GroupConfig, Listener, PartitionEvent, ResetPolicy};
 pub use error::GroupConsumeError;
 pub use process::ProcessError;
+
+/// A consumer whose join is unanswered may be a member already, so it leaves too. It does not wait
+/// long for that, because the cluster may be down.
+const LEAVE_UNJOINED_WITHIN: Duration = Duration::from_secs(1);
 
 /// Consumes topics together with the other members of a group.
 ///
@@ -332,11 +337,12 @@ impl GroupConsumer {
     pub async fn leave(mut self) {
         self.task.shutdown().await;
         let leave_request = self.heartbeat.membership().leave_request();
-        if self.heartbeat.membership().committer().is_some() {
-            // If this request is lost, the session times out instead.
-            if let Err(error) = self.client.groups().heartbeat(leave_request).await {
-                tracing::debug!(%error, "leaving the group failed; its session will end");
-            }
+        let has_joined = self.heartbeat.membership().committer().is_some();
+        let within = if has_joined { Duration::MAX } else { LEAVE_UNJOINED_WITHIN };
+        // If this request is lost, the session times out instead.
+        let left = timeout(within, self.client.groups().heartbeat(leave_request)).await;
+        if let Ok(Err(error)) = left {
+            tracing::debug!(%error, "leaving the group failed; its session will end");
         }
     }
 

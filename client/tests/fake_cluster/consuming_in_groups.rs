@@ -126,6 +126,17 @@ async fn only_processed_records_are_committed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_consumer_whose_join_is_unanswered_leaves_too() {
+    let cluster = filled(1);
+    // The fake holds a heartbeat whose generation is current.
+    assign(&cluster, 0, &[0]);
+    let (consumer, _) = consumer(&cluster, config()).await;
+    settle().await;
+    consumer.leave().await;
+    assert_eq!(Vec::from_iter(cluster.state().heartbeats.iter().map(|it| it.generation)), [0, -1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn it_begins_at_the_group_offset() {
     let cluster = filled(1);
     let groups = cluster.client().await.groups();
