@@ -28,7 +28,8 @@ use node_service::error::{ApiError, Detail, Outcome};
 const HASHED_PRODUCER: u64 = node_core::ids::ProducerId::HASHED;
 
 const STALE_LOAD: &str = "the key has the expected version, but its leader has changed since the \
-    load that returned load_token; read all its events and decide again";
+    load that returned load_token, or its topic was created again; read all its events and decide \
+    again";
 
 pub struct Append {
     pub records: Vec<AppendRecord>,

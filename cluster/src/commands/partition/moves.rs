@@ -70,7 +70,7 @@ pub(super) async fn cancel(global: &GlobalArgs, topic: &str, partition: u32) -> 
     print_line(&if cancelled {
         format!("the move of {topic}/{partition} is cancelled")
     } else {
-        format!("{topic}/{partition} has no move that can be cancelled")
+        format!("{topic}/{partition} has no move to cancel; a higher replication factor stays")
     })
 }
 
