@@ -133,7 +133,10 @@ async fn a_consumer_whose_join_is_unanswered_leaves_too() {
     let (consumer, _) = consumer(&cluster, config()).await;
     settle().await;
     consumer.leave().await;
-    assert_eq!(Vec::from_iter(cluster.state().heartbeats.iter().map(|it| it.generation)), [0, -1]);
+    let mut generations = Vec::from_iter(cluster.state().heartbeats.iter().map(|it| it.generation));
+    // A call is repeated until it reaches the coordinator.
+    generations.dedup();
+    assert_eq!(generations, [0, -1]);
 }
 
 #[tokio::test(start_paused = true)]
