@@ -126,6 +126,7 @@ def test_a_handler_begins_only_when_the_turns_of_its_letters_are_stored(cluster,
     assert begin(0).json()["code"] == "TIMED_OUT"
     with ThreadPoolExecutor() as threads:
         handled = threads.submit(client.process, topic, 2, [], group=topic)
+        # Gives the handler time to be refused, so that it has to retry.
         time.sleep(2)
         cluster.quipu("topic", "set", f"{topic}.dead-letters", "max.message.bytes=1MiB")
         assert data(handled.result()) == [1, 2]
