@@ -1,8 +1,8 @@
 //! The `quipud` process: loads the configuration and runs one node until a signal or a failure.
 //!
 //! The exit code is 0 after a graceful stop; 1 if the node could not start, failed, or did not
-//! finish stopping; and 2 if the command line, environment or configuration file is invalid. The
-//! node itself is in the library.
+//! finish stopping; 2 if the command line, environment or configuration file is invalid; and 3 if
+//! the node was removed from its cluster. The node itself is in the library.
 
 mod allocator;
 mod dev;
@@ -29,6 +29,7 @@ use tokio::sync::{mpsc, watch};
 
 const EXIT_FAILURE: u8 = 1;
 const EXIT_USAGE: u8 = 2;
+const EXIT_REMOVED: u8 = 3;
 
 /// Why a running node exited.
 #[derive(Debug, PartialEq, Eq)]
@@ -41,6 +42,8 @@ enum ExitReason {
     Interrupted,
     /// The node failed for the given reason.
     Failed(String),
+    /// The node was removed from its cluster, so a restart would end the same way.
+    Removed(String),
 }
 
 fn main() -> ExitCode {
@@ -178,6 +181,10 @@ fn exit_code(exit_reason: anyhow::Result<ExitReason>) -> u8 {
         Ok(ExitReason::Failed(reason)) => {
             telemetry::log_fatal(&format!("the node failed: {reason}"))
         }
+        Ok(ExitReason::Removed(message)) => {
+            telemetry::log_fatal(&message);
+            return EXIT_REMOVED;
+        }
         Err(error) => telemetry::log_fatal(&format!("cannot start: {error:#}")),
     }
     EXIT_FAILURE
@@ -242,12 +249,18 @@ async fn run_node(loaded: Loaded, store: &mut StoreState) -> anyhow::Result<Exit
                 anyhow::Ok(())
             };
             tokio::select! {
-                reason = node.failed() => reason,
-                Err(error) = formed => format!("--dev: {error}"),
+                reason = node.failed() => {
+                    if node.was_removed() {
+                        ExitReason::Removed(reason)
+                    } else {
+                        ExitReason::Failed(reason)
+                    }
+                }
+                Err(error) = formed => ExitReason::Failed(format!("--dev: {error}")),
             }
         };
         let exit_reason = supervise(failed, node.stop(), &mut signals, limits::STOP_WITHIN).await;
-        let may_close = matches!(exit_reason, ExitReason::Stopped | ExitReason::Failed(_));
+        let may_close = !matches!(exit_reason, ExitReason::StopTimedOut | ExitReason::Interrupted);
         if may_close && node.close().await {
             *store = StoreState::Closed;
         }
@@ -285,13 +298,13 @@ async fn serve_http(
 
 /// Waits until the node fails or a signal arrives. After a signal, runs `stop` for at most `bound`.
 async fn supervise(
-    failed: impl Future<Output = String>,
+    failed: impl Future<Output = ExitReason>,
     stop: impl Future<Output = ()>,
     signals: &mut mpsc::Receiver<&'static str>,
     bound: Duration,
 ) -> ExitReason {
     tokio::select! {
-        reason = failed => return ExitReason::Failed(reason),
+        exit_reason = failed => return exit_reason,
         Some(signal) = signals.recv() => tracing::info!(signal, "stopping"),
     }
     tokio::select! {
@@ -340,10 +353,19 @@ mod tests {
         assert_eq!(exit_reason, ExitReason::StopTimedOut);
     }
 
+    #[test]
+    fn systemd_restarts_a_failed_node_but_not_a_removed_one() {
+        let unit = include_str!("../../docs/operating/quipud.service");
+        let line = unit.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
+        let final_codes: Vec<u8> = line.unwrap().split(' ').flat_map(str::parse).collect();
+        assert!(final_codes.contains(&exit_code(Ok(ExitReason::Removed("removed".into())))));
+        assert!(!final_codes.contains(&exit_code(Ok(ExitReason::Failed("no disk".into())))));
+    }
+
     #[tokio::test]
     async fn a_failure_ends_the_node_without_a_signal() {
         let (_sender, mut signals) = received(0);
-        let failed = ready("the disk said no".to_owned());
+        let failed = ready(ExitReason::Failed("the disk said no".to_owned()));
         let exit_reason = supervise(failed, pending(), &mut signals, LONG).await;
         assert_eq!(exit_reason, ExitReason::Failed("the disk said no".to_owned()));
     }

@@ -26,7 +26,8 @@ fn the_unit_waits_for_a_stop_and_does_not_restart_after_a_usage_error() {
     assert!(unit_value("TimeoutStopSec").parse::<u64>().unwrap() > limits::STOP_WITHIN.as_secs());
     assert_eq!(unit_value("LimitNOFILE").parse(), Ok(limits::OPEN_FILES_MAX));
     let refused = crate::kit::quipud_command().args(["--node-id", "0"]).output().unwrap();
-    assert_eq!(unit_value("RestartPreventExitStatus").parse(), Ok(refused.status.code().unwrap()));
+    let mut final_codes = unit_value("RestartPreventExitStatus").split(' ');
+    assert!(final_codes.any(|code| code.parse().ok() == refused.status.code()));
     // The burst of restarts must fit into the interval, or systemd never stops restarting.
     let number = |key| unit_value(key).parse::<u64>().unwrap();
     assert!(number("RestartSec") * number("StartLimitBurst") < number("StartLimitIntervalSec"));
