@@ -9,8 +9,8 @@ TARGET_DIR := $(or $(CARGO_TARGET_DIR),target)
 
 .PHONY: help deps build dist package demo test test-package test-upgrade test-clients test-kafka \
   test-http sim zoo bench bench-http bench-peers bench-plan bench-transactions microbench \
-  bench-backup bench-compaction bench-counts bench-rules bench-sql bench-tags manual sql test-sql \
-  fmt lint verify test-java test-kubernetes package-arm64
+  bench-backup bench-compaction bench-counts bench-profile bench-rules bench-sql bench-tags manual \
+  sql test-sql fmt lint verify test-java test-kubernetes package-arm64
 
 help: ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-18s %s\n", $$1, $$2 }' Makefile
@@ -146,6 +146,9 @@ bench-compaction: $(if $(BINARIES),,dist) ## compaction on Quipu and Kafka, abou
 
 bench-counts: $(if $(BINARIES),,dist) ## system calls and sleeps for each operation; needs perf
 	python3 -B scripts/peers/counts_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
+
+bench-profile: $(if $(BINARIES),,dist) ## processor time of each operation by library; needs perf
+	python3 -B scripts/peers/profile_bench.py $(or $(BINARIES),$(TARGET_DIR)/dist) $(ARGS)
 
 bench-backup: $(if $(BINARIES),,dist) ## the tier and the backup on SeaweedFS, about ten minutes
 	python3 -B scripts/backup $(or $(BINARIES),$(TARGET_DIR)/dist) bench $(ARGS)

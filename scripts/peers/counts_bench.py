@@ -13,20 +13,22 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 from processes import RUN_SECONDS_MAX, SERVERS, Failed, end, run
 from report import number
 
 APPEND = "append --linger-ms 0 --record-bytes 100 --warmup 1"
+PARTITIONS = "--partitions 1000 --round-robin --buffer-bytes 32MiB"
 LOADS = {
     "lone conditional append": "conditional",
     "command": "aggregates --aggregates 20000",
     "command by HTTP": "aggregates --aggregates 20000 --http",
     "unbatched append": f"{APPEND} --producers 16 --batch-records 1 --in-flight 32",
     "append at 2,000/s": f"{APPEND} --producers 1 --rate 2000",
-    "append at 5,000/s, 1,000 partitions": f"{APPEND} --producers 1 --rate 5000 "
-    "--partitions 1000 --round-robin --buffer-bytes 32MiB",
+    "append at 3,500/s, 1,000 partitions": f"{APPEND} --producers 1 --rate 3500 {PARTITIONS}",
+    "append at 5,000/s, 1,000 partitions": f"{APPEND} --producers 1 --rate 5000 {PARTITIONS}",
     "linearizable read": "read --mode ends --level linearizable --readers 16 --warmup 1",
 }
 # perf's event for each column. A thread that is only preempted leaves in the state 0.
@@ -43,17 +45,24 @@ ATTACH_RETRIES = 5
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
+    print_table(__doc__, "for one", list(EVENTS), per_operation)
+
+
+def print_table(
+    description: str, title: str, columns: list[str], measure: Callable[[Path, str], list[float]]
+) -> None:
+    """Measures each load with each build of the command line. The rate comes before `columns`."""
+    parser = argparse.ArgumentParser(description=description)
     parser.add_argument("builds", nargs="+", type=Path, help="folders with quipu and quipud")
     parser.add_argument("--load", default="", help="only the loads whose name has this text")
     arguments = parser.parse_args()
     run(["perf", "stat", *perf_events(), "true"])
-    print(f"| for one | build | each second | {' | '.join(EVENTS)} |")
-    print("|---" * (3 + len(EVENTS)) + "|")
+    print(f"| {title} | build | each second | {' | '.join(columns)} |")
+    print("|---" * (3 + len(columns)) + "|")
     for name in (name for name in LOADS if arguments.load in name):
         for build in arguments.builds:
             try:
-                cells = " | ".join(map(number, per_operation(build, LOADS[name])))
+                cells = " | ".join(map(number, measure(build, LOADS[name])))
             except Failed as failure:
                 cells = str(failure).splitlines()[0]
             print(f"| {name} | {build.name} | {cells} |", flush=True)
@@ -69,11 +78,21 @@ def per_operation(build: Path, load: str) -> list[float]:
 
 def count(build: Path, load: str, seconds: int) -> tuple[float, list[float]]:
     """The operations of one run, and the events of its nodes."""
+    rate, counted = observe(build, load, seconds, lambda _, nodes: attach_perf(nodes))
+    rows = [line.split(";") for line in counted.splitlines() if ";" in line]
+    microseconds = {"msec": 1e3, "ns": 1e-3}
+    return rate * seconds, [float(row[0]) * microseconds.get(row[1], 1) for row in rows]
+
+
+def observe[T](
+    build: Path, load: str, seconds: int, observer: Callable[[str, list[str]], T]
+) -> tuple[float, T]:
+    """The rate of one run, and the result of `observer`, which gets the pids of load and nodes."""
     command = [str(build / "quipu"), "bench", *load.split(), f"--seconds={seconds}", "-ojson"]
     with tempfile.TemporaryFile() as output:
         bench = subprocess.Popen(command, stdout=output, stderr=subprocess.DEVNULL)
         try:
-            counted = attach_perf(nodes_of(bench))
+            observed = observer(str(bench.pid), nodes_of(bench))
             if bench.wait(RUN_SECONDS_MAX) != 0:
                 raise Failed(f"quipu bench failed with {bench.returncode}")
         finally:
@@ -81,10 +100,7 @@ def count(build: Path, load: str, seconds: int) -> tuple[float, list[float]]:
             end(bench)
         output.seek(0)
         figures = json.load(output)["figures"]
-    rate = (figures.get("reads_per_s") or figures["records_per_s"])["median"]
-    rows = [line.split(";") for line in counted.splitlines() if ";" in line]
-    microseconds = {"msec": 1e3, "ns": 1e-3}
-    return rate * seconds, [float(row[0]) * microseconds.get(row[1], 1) for row in rows]
+    return (figures.get("reads_per_s") or figures["records_per_s"])["median"], observed
 
 
 def attach_perf(pids: list[str]) -> str:

@@ -8,6 +8,7 @@ from pathlib import Path
 import report
 from nats import RATE, told
 from processes import Failed, Servers, run, running
+from profile_bench import samples_of
 from stall_probe import TIMER_SECONDS, Stalls
 from workload import WORKLOADS, percentiles
 
@@ -41,6 +42,27 @@ class Tools(unittest.TestCase):
         self.assertAlmostEqual(figures["paused_percent"], 20)
         self.assertEqual(Stalls(lateness_seconds=[0.001]).figures()["paused_percent"], 0)
         self.assertEqual(Stalls().figures(), {})
+
+
+class Profiles(unittest.TestCase):
+    def test_a_sample_counts_for_its_process_and_the_work_in_its_stack(self):
+        kernel, user = "ffffffff81000000", "3ac64a3"
+        stacks = [
+            ("disk", 7, [f"{kernel} schedule", f"{kernel} ext4_sync_file"]),
+            ("disk", 0, [f"{kernel} blk_mq_end_request", f"{kernel} do_idle"]),
+            ("thread switches", 7, [f"{kernel} schedule", f"{kernel} futex_wait"]),
+            ("other kernel", 7, [f"{kernel} asm_exc_page_fault"]),
+            ("Raft", 7, [f"{user} <openraft::Raft<A, tokio::B>>::vote", "0 [unknown]"]),
+            ("other code", 7, [f"{user} <node_core::Keys<tokio::B>>::get"]),
+            ("load", 8, [f"{kernel} tcp_sendmsg"]),
+            ("idle", 0, [f"{kernel} pv_native_safe_halt"]),
+        ]
+        script = "".join(
+            f"{pid:5} 12.500000: \n" + "".join(f"\t {frame}\n" for frame in frames) + "\n"
+            for _, pid, frames in stacks
+        )
+        columns = [sample.column(["7"], "8") for sample in samples_of(script)]
+        self.assertEqual(columns, [column for column, _, _ in stacks])
 
 
 class Processes(unittest.TestCase):
