@@ -52,14 +52,23 @@ def print_table(
     description: str, title: str, columns: list[str], measure: Callable[[Path, str], list[float]]
 ) -> None:
     """Measures each load with each build of the command line. The rate comes before `columns`."""
-    parser = argparse.ArgumentParser(description=description)
+    parser = argparse.ArgumentParser(
+        description=description, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("builds", nargs="+", type=Path, help="folders with quipu and quipud")
-    parser.add_argument("--load", default="", help="only the loads whose name has this text")
+    known = "; ".join(LOADS)
+    parser.add_argument("--load", default="", help=f"only the loads with this text, of: {known}")
     arguments = parser.parse_args()
+    names = [name for name in LOADS if arguments.load in name]
+    if not names:
+        parser.error(f"no load has {arguments.load!r} in its name: {known}")
+    for build in arguments.builds:
+        if not all((build / program).is_file() for program in ("quipu", "quipud")):
+            parser.error(f"{build} lacks quipu or quipud")
     run(["perf", "stat", *perf_events(), "true"])
-    print(f"| {title} | build | each second | {' | '.join(columns)} |")
+    print(f"| {title} | build | operations/s | {' | '.join(columns)} |")
     print("|---" * (3 + len(columns)) + "|")
-    for name in (name for name in LOADS if arguments.load in name):
+    for name in names:
         for build in arguments.builds:
             try:
                 cells = " | ".join(map(number, measure(build, LOADS[name])))

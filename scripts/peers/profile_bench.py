@@ -22,21 +22,22 @@ from processes import Failed, run
 
 SAMPLES_PER_SECOND = 1999
 SECONDS = 6
-# The samples end this long before the nodes do, and begin as long after the load does.
+# The window of counted samples leaves out this much at each end of the load.
 MARGIN_SECONDS = 1
 WINDOW_SECONDS = SECONDS - 2 * MARGIN_SECONDS
 
-# The first pattern that a function of the stack matches gives the column.
+# A sample in the kernel counts for the first pattern that any function of its stack matches.
 KERNEL = {
     "disk": re.compile(r"ext4_|xfs_|vfs_fsync|blk_|virtblk|jbd2"),
     "sockets": re.compile(r"tcp_|sock_|net_rx|inet_"),
     "thread switches": re.compile(r"futex|schedule$|epoll|eventfd|sched_yield"),
 }
+# Any other sample of a node counts for the first pattern that its innermost function matches.
 LIBRARIES = {
     "Raft": re.compile(r"<*openraft|<*node_raft::"),
     "RocksDB": re.compile(r".*rocksdb"),
     "protocols": re.compile(r"<*(h2|hyper|tonic|prost|http|axum|tower|serde|quipu_proto|bytes)"),
-    "tokio": re.compile(r"<*(tokio|futures|mio|parking_lot|node_runtime::run_queue)"),
+    "tasks and channels": re.compile(r"<*(tokio|futures|mio|parking_lot|node_runtime::run_queue)"),
     "allocations and copies": re.compile(r"_?mi_|operator |__mem|malloc|free$|.*__rust_\w*alloc"),
 }
 COLUMNS = [*KERNEL, "other kernel", *LIBRARIES, "other code", "load", "idle"]
