@@ -10,7 +10,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use node_backup::{
-    Backup, Deletion, Ended, Verified, begin_round, end_round, group_in, has_news, through_ms,
+    Backup, Deletion, Ended, Verified, begin_round, end_round, group_in, has_news, needs_deletions,
+    through_ms,
 };
 use node_core::ids::{ClusterId, GroupId};
 use node_core::metadata::{BackupChange, Job, MetadataCommand, MetadataState};
@@ -368,7 +369,7 @@ impl Backups {
         let mut indexes = metadata_end(latest)..metadata_end(next);
         let mut deletions = Vec::new();
         while let Some(replica) = self.host.registry().replica(GroupId::METADATA)
-            && latest.since_ms > 0
+            && needs_deletions(latest)
             && !indexes.is_empty()
             && let Ok(entries) = self.read_entries(&replica, indexes.clone()).await
         {

@@ -43,7 +43,8 @@ pub use self::check::check_segment;
 pub use self::collect::{Collected, Collector};
 pub use self::erasures::{add_erasures, erased_keys};
 pub use self::round::{
-    Deletion, Ended, begin_round, end_round, has_news, is_damaged, is_in_gap, public_gaps,
+    Deletion, Ended, begin_round, end_round, has_news, is_damaged, is_in_gap, needs_deletions,
+    public_gaps,
 };
 pub use self::verify::Verified;
 pub use self::writer::{ObjectWriter, encode_chunk};

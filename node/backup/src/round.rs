@@ -30,6 +30,13 @@ pub struct Deletion {
     pub time_ms: u64,
 }
 
+/// Whether the round after `latest` must find the deletions of topics. A backup without a window
+/// needs them too: that round may open one, which begins where `latest` has finished.
+#[must_use]
+pub fn needs_deletions(latest: &Manifest) -> bool {
+    latest.finished_ms > 0
+}
+
 /// Begins the next manifest: it lists all groups that serve, each with its state in `latest`.
 #[must_use]
 pub fn begin_round(latest: &Manifest, metadata: &MetadataState, started_ms: u64) -> Manifest {
@@ -178,9 +185,11 @@ pub(crate) fn note_broken(gaps: &mut Vec<Gap>, next: &Manifest, latest: &Manifes
     }
 }
 
-/// The records that came after a topic's last upload are in no backup.
+/// The records that came after a topic's last upload are in no backup. A topic that no round has
+/// listed may be as old as the metadata's last upload.
 fn deletion_gap(Deletion { topic, time_ms }: Deletion, latest: &Manifest) -> Gap {
-    let groups = latest.groups.iter().filter(|group| group.topic == topic);
+    let own = latest.groups.iter().filter(|group| group.topic == topic);
+    let groups = own.chain(group_in(latest, GroupId::METADATA.0));
     let after_ms = groups.map(|group| group.through_ms).fold(latest.started_ms, u64::min);
     let mut gap = gap(Kind::Deleted, &topic, after_ms, "it was deleted before its upload".into());
     gap.moments.iter_mut().for_each(|moments| moments.before_ms = Some(time_ms));

@@ -133,6 +133,36 @@ async fn a_deletion_whose_entry_is_not_uploaded_yet_is_a_gap_too() {
     assert_eq!((gaps[0].after_ms, gaps[0].before_ms), (through_ms, Some(next.started_ms)));
 }
 
+/// Creates and deletes a topic between two rounds. Returns a moment at which it had a record.
+fn create_and_delete(cluster: &mut Cluster, topic: &str) -> u64 {
+    cluster.create(topic);
+    cluster.append(topic);
+    cluster.delete(topic) - 1
+}
+
+fn assert_offered_only_with_a_gap(manifest: &Manifest, topic: &str, at_ms: u64) {
+    assert!((manifest.since_ms..=manifest.through_ms).contains(&at_ms), "{manifest:?}");
+    let gaps = public_gaps(&manifest.gaps);
+    let is_named = gaps.iter().any(|gap| gap.topic == topic && crate::round::covers(gap, at_ms));
+    assert!(is_named, "{at_ms} is in none of {gaps:?}");
+}
+
+#[tokio::test]
+async fn a_deletion_in_the_round_that_opens_the_window_is_a_gap() {
+    let mut cluster = with_two_topics().await;
+    (cluster.latest.since_ms, cluster.latest.through_ms) = (0, 0);
+    let at_ms = create_and_delete(&mut cluster, "brief");
+    assert_offered_only_with_a_gap(&cluster.round().await, "brief", at_ms);
+}
+
+#[tokio::test]
+async fn a_topic_that_no_round_has_listed_is_a_gap_also_if_the_metadata_is_uploaded_late() {
+    let mut cluster = with_two_topics().await;
+    let at_ms = create_and_delete(&mut cluster, "brief");
+    cluster.round_without_metadata().await;
+    assert_offered_only_with_a_gap(&cluster.round().await, "brief", at_ms);
+}
+
 #[tokio::test]
 async fn a_paced_scrub_reaches_its_end() {
     let mut cluster = with_two_topics().await;

@@ -20,6 +20,7 @@ use uuid::Uuid;
 
 use crate::{
     Backup, Deletion, Ended, Entry, ObjectWriter, Verified, begin_round, encode_chunk, end_round,
+    needs_deletions,
 };
 
 const NODE: NodeUuid = NodeUuid(Uuid::from_u128(1));
@@ -150,6 +151,13 @@ impl Cluster {
         self.stalled.insert(self.group(topic));
     }
 
+    /// A round in which the upload of the metadata fails.
+    pub(super) async fn round_without_metadata(&mut self) {
+        self.stalled.insert(GroupId::METADATA.0);
+        self.round().await;
+        self.stalled.remove(&GroupId::METADATA.0);
+    }
+
     pub(super) fn purge(&mut self, topic: &str) {
         self.purged.insert(self.group(topic));
     }
@@ -188,7 +196,9 @@ impl Cluster {
                 self.upload(group, next.sequence, started_ms).await;
             }
         }
-        let deletions = std::mem::take(&mut self.deletions);
+        let has_metadata = !self.stalled.contains(&GroupId::METADATA.0);
+        let mut deletions = Vec::from_iter(self.deletions.extract_if(.., |_| has_metadata));
+        deletions.retain(|_| needs_deletions(&self.latest));
         let finished_ms = self.tick();
         let ended = Ended { metadata: &self.metadata, oldest: (0, 0), deletions, finished_ms };
         end_round(&mut next, &self.latest, ended);
